@@ -1,15 +1,15 @@
-//! Produces and consumes until SIGTERM or Ctrl-C, and then closes everything in order.
+//! Produces and consumes until SIGTERM or Ctrl-C, and then shuts down cleanly.
 //!
 //! ```text
 //! cargo run --release --example graceful_shutdown -- [DIR | --bootstrap-server HOST:PORT]
 //! ```
 //!
-//! The second is a Kafka cluster, and needs `--features kafka`.
+//! `--bootstrap-server` uses a Kafka cluster, and needs `--features kafka`.
 //!
-//! The library handles no signals, since they belong to the process: there is one handler for all of its parts, and only
-//! the application knows what else has to end, in which order, and how long that may take. What it has to do for the
-//! library is little: stop, then close producer, consumer and broker. An application that does not get to it loses
-//! nothing that was acknowledged or committed, but the next open has to look through the ends of the logs.
+//! The library installs no signal handlers, because they are process-wide, and only the application knows what else
+//! must stop, in which order and how quickly. The application only has to stop its loops, and then close the producer,
+//! the consumer and the broker. If it is killed before that, nothing that was acknowledged or committed is lost, but
+//! the next open has to check the tails of the logs.
 
 use std::env;
 use std::error::Error;
@@ -38,7 +38,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 fn main() -> ExitCode {
     match run() {
         Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE, // what failed has been said
+        Ok(false) => ExitCode::FAILURE, // the errors have been printed
         Err(error) => {
             complain("start", &*error);
             ExitCode::FAILURE
@@ -46,9 +46,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Works until a signal or an error, and returns whether everything went well to the end.
+/// Runs until a signal or an error. Returns whether everything, including the shutdown, succeeded.
 fn run() -> Result<bool> {
-    let stop = stop_on_signals()?; // before the open: recovery takes its time, too
+    let stop = stop_on_signals()?; // before opening, because recovery can take a while
     let store = open()?;
     match store.create_topic(TOPIC, 1, TopicConfig::new()) {
         Err(error) if !matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => return Err(error.into()),
@@ -61,16 +61,16 @@ fn run() -> Result<bool> {
     let waker = consumer.waker();
     wake_when_stopped(&stop, waker.clone());
 
-    // Each returns when the flag is set, and sets it when it fails: nobody works on alone.
+    // Each loop returns when the flag is set, and sets it when it fails, so that both stop together.
     let (produced, consumed) = thread::scope(|scope| {
         let producing = scope.spawn(|| until_stopped(&stop, &waker, || produce(&producer, &stop)));
         let consumed = until_stopped(&stop, &waker, || consume(&mut consumer, &stop));
         (producing.join().unwrap_or_else(|_| Err("it panicked".into())), consumed)
     });
 
-    // The producer first: it hands over what it still holds. The consumer commits, if that is automatic, and leaves its
-    // group. The broker last: it makes all logs durable and marks the directory as closed in order. An error of one
-    // keeps none of the others from being closed.
+    // Close the producer first, which writes its buffered records. The consumer then leaves its group, after a commit
+    // if those are automatic. The broker comes last: it syncs all logs and marks the shutdown as clean. An error in one
+    // step does not skip the others.
     let outcomes = [
         ("produce", produced),
         ("consume", consumed),
@@ -82,21 +82,22 @@ fn run() -> Result<bool> {
     Ok(failed.inspect(|(what, error)| complain(what, &**error)).count() == 0)
 }
 
-/// What the arguments name. Nothing behind it knows which of both it is.
+/// Opens the directory or the cluster named on the command line. The rest of the program works the same with both.
 fn open() -> Result<Box<dyn Store>> {
     let mut arguments = env::args_os().skip(1);
     let first = arguments.next().unwrap_or_else(|| "./thalweg-data".into());
     if first != "--bootstrap-server" {
         return Ok(Box::new(Broker::open(first)?));
     }
-    let address = arguments.next().and_then(|address| address.into_string().ok()).ok_or("it needs an address")?;
+    let address =
+        arguments.next().and_then(|address| address.into_string().ok()).ok_or("--bootstrap-server needs an address")?;
     #[cfg(feature = "kafka")]
     return Ok(Box::new(thalweg::kafka::Cluster::connect(address)?));
     #[cfg(not(feature = "kafka"))]
     Err(format!("to reach {address}, build it with --features kafka").into())
 }
 
-/// The flag that the first signal sets. A second one ends the process at once, for those who do not want to wait.
+/// Returns a flag that the first signal sets. A second signal terminates the process immediately.
 fn stop_on_signals() -> io::Result<Arc<AtomicBool>> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGTERM, SIGINT] {
@@ -106,7 +107,8 @@ fn stop_on_signals() -> io::Result<Arc<AtomicBool>> {
     Ok(stop)
 }
 
-/// Has a signal end the consumer's wait, too. A thread does it: a handler must not take the lock that it needs.
+/// Wakes the consumer when the flag is set. This needs a thread, because waking takes a lock, which a signal handler
+/// must not do.
 fn wake_when_stopped(stop: &Arc<AtomicBool>, waker: Waker) {
     let stop = Arc::clone(stop);
     thread::spawn(move || {
@@ -124,7 +126,7 @@ fn until_stopped(stop: &AtomicBool, waker: &Waker, work: impl FnOnce() -> Result
     outcome
 }
 
-/// Sends a record per tick. What was sent is on the disk before the next one: nothing is under way when it stops.
+/// Sends one record per tick, and waits until it is on disk. So nothing is in flight when the loop stops.
 fn produce(producer: &Producer, stop: &AtomicBool) -> Result<()> {
     while !stop.load(Ordering::Relaxed) {
         producer.send(ProducerRecord::new(TOPIC, "tick"))?.wait()?;
@@ -133,8 +135,8 @@ fn produce(producer: &Producer, stop: &AtomicBool) -> Result<()> {
     Ok(())
 }
 
-/// Prints every record once, as long as it is stopped in order: what was polled is finished and committed. It waits for
-/// records as long as it takes, since it is woken.
+/// Prints each record, exactly once if the shutdown is clean, because every polled record is printed and committed. It
+/// polls without a timeout, because the waker interrupts it.
 fn consume(consumer: &mut Consumer, stop: &AtomicBool) -> Result<()> {
     consumer.subscribe(&[TOPIC])?;
     while !stop.load(Ordering::Relaxed) {
@@ -146,7 +148,7 @@ fn consume(consumer: &mut Consumer, stop: &AtomicBool) -> Result<()> {
             writeln!(io::stdout(), "{} {}", record.offset(), record.value().unwrap_or_default().escape_ascii())?;
         }
         match consumer.commit_sync() {
-            Err(error) if *error.kind() == ErrorKind::Wakeup => break, // it is under way, and closing waits for it
+            Err(error) if *error.kind() == ErrorKind::Wakeup => break, // the commit continues, and `close` waits for it
             committed => committed?,
         }
     }
@@ -154,5 +156,5 @@ fn consume(consumer: &mut Consumer, stop: &AtomicBool) -> Result<()> {
 }
 
 fn complain(what: &str, error: &(dyn Error + Send + Sync)) {
-    let _ = writeln!(io::stderr(), "graceful_shutdown: {what}: {error}"); // there is nobody left to tell
+    let _ = writeln!(io::stderr(), "graceful_shutdown: {what}: {error}"); // a failure here cannot be reported
 }

@@ -1,12 +1,11 @@
-//! Commits that nobody waits for, tried again where that is safe: for loops that commit seldom, where a lost commit would
-//! cost much.
+//! Asynchronous commits with safe retries, for loops that commit rarely, where losing a commit is expensive.
 //!
-//! Who writes this by hand falls into two traps that `AsyncCommitter` knows:
+//! `AsyncCommitter` avoids two mistakes that are common in hand-written retries:
 //!
-//! - An old commit that is tried again can undo a newer one. Comparing with the last one that *succeeded* does not help, as a
-//!   newer one may be under way: what counts is the last one that was *issued*.
-//! - `commit_async()` in the callback commits the position of the moment, and with it records that were returned since and are
-//!   not processed. What has to be tried again are the offsets that failed.
+//! - Retrying an old commit can undo a newer one. Comparing with the last *successful* commit does not help, because a
+//!   newer one may be in flight. What matters is the last commit that was *sent*.
+//! - Calling `commit_async()` from the callback commits the current position, which includes records that were returned
+//!   since and are not processed yet. The retry must use the offsets that failed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -31,11 +30,11 @@ fn consume(
         }
         match batches % 10 {
             0 => committer.commit(&mut consumer)?,
-            _ => committer.check(&mut consumer)?, // tries again, if need be
+            _ => committer.check(&mut consumer)?, // retries if necessary
         }
         batches += 1;
     }
-    committer.finish(&mut consumer)?; // waits: nothing comes behind it that would make up for it
+    committer.finish(&mut consumer)?; // waits, because no later commit would cover a failure
     Ok(consumer.close()?)
 }
 
@@ -44,12 +43,12 @@ pub(crate) fn run(place: &Place) -> Result<&'static str> {
     let billed = orders::bill_all(12, |stop, bill| {
         consume(&*store, stop, |record| {
             if orders::number(record)? == 0 {
-                disk.fail(orders::short_of_memory()); // which the commit of the first batch meets
+                disk.fail(orders::short_of_memory()); // fails the commit of the first batch
             }
             bill(record)
         })
     })?;
     orders::expect(&billed, (0..12).chain(5..20))?;
     store.close()?;
-    Ok("the commit of orders 0 to 4 failed and was tried again: after a failure 5 was next")
+    Ok("the commit of orders 0 to 4 failed and was retried: the next consumer resumed at 5")
 }

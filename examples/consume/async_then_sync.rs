@@ -1,5 +1,5 @@
-//! Commits that nobody waits for in the loop, and one that is waited for at its end: a lost one is made up for by the next,
-//! and the last has no next.
+//! Asynchronous commits in the loop, and a synchronous one at the end. Each failed commit is covered by the next,
+//! except for the last one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn consume(
     consumer.subscribe(&["orders"])?;
     while !stop.load(Ordering::Relaxed) {
         for record in consumer.poll(Duration::from_secs(1))?.iter() {
-            bill(&record)?; // an error must not get to the commit below, which counts the whole batch as processed
+            bill(&record)?; // an error must skip the commits below, which cover the whole batch
         }
         consumer.commit_async();
     }
@@ -36,12 +36,12 @@ pub(crate) fn run(place: &Place) -> Result<&'static str> {
             billed.push(order);
             if order == last {
                 stop.store(true, Ordering::Relaxed);
-                disk.fail(orders::short_of_memory()); // which the last commit in the loop meets
+                disk.fail(orders::short_of_memory()); // fails the last commit in the loop
             }
             Ok(())
         })?;
     }
     orders::expect(&billed, 0..COUNT)?;
     store.close()?;
-    Ok("stopped while billing 7, the last commit in the loop failed: 10 was next, behind the batch")
+    Ok("stopped at order 7, and the last asynchronous commit failed: the next consumer resumed at 10")
 }

@@ -1,7 +1,9 @@
-//! Automatic commits: `poll` commits what earlier polls have returned, every `auto.commit.interval.ms`, and `close` the rest.
+//! Automatic commits: every `auto.commit.interval.ms`, `poll` commits the records that earlier polls returned, and
+//! `close` commits the rest.
 //!
-//! The least to write, and enough where a few records may come twice after a crash. What was *returned* counts, not what was
-//! processed: do not hand records to other threads, and after an error go back before closing.
+//! This needs the least code, and is enough if a few duplicates after a crash are acceptable. It commits what was
+//! *returned*, not what was processed. So do not pass records to other threads, and after an error, seek back before
+//! closing.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +34,7 @@ fn consume(
     Ok(consumer.close()?)
 }
 
-/// Sets each partition back to its first record that is left. Closing would commit them as if they were processed.
+/// Seeks each partition back to its first unprocessed record. Otherwise closing would commit those records.
 fn go_back<'a>(consumer: &mut Consumer, left: impl Iterator<Item = ConsumerRecord<'a>>) -> thalweg::Result<()> {
     let mut first = BTreeMap::new();
     for record in left {
@@ -46,5 +48,5 @@ pub(crate) fn run(place: &Place) -> Result<&'static str> {
     let billed = orders::bill_all(7, |stop, bill| consume(&*store, stop, bill))?;
     orders::expect_each_once(billed)?;
     store.close()?;
-    Ok("order 7 failed in the middle of a batch: the next consumer began with it")
+    Ok("order 7 failed in the middle of a batch: the next consumer resumed at it")
 }

@@ -1,6 +1,7 @@
-//! A commit after each batch, which nobody waits for: faster, and after a crash the last few batches may come twice.
+//! An asynchronous commit after each batch. This is faster than `commit_sync`, but the last few batches may be
+//! redelivered after a crash.
 //!
-//! One that fails is not tried again: the next one makes up for it.
+//! A failed commit is not retried, because the next one covers it.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +23,7 @@ fn consume(
         for record in consumer.poll(Duration::from_secs(1))?.iter() {
             bill(&record)?;
         }
-        // Called by a later poll, or by close. Without it a failure is logged.
+        // The callback runs inside a later `poll` or `close`. Without a callback, a failure is logged.
         consumer.commit_async().on_complete(|_, offsets, outcome| {
             if let Err(error) = outcome {
                 let _ = writeln!(io::stderr(), "{} offsets are not committed: {error}", offsets.len());

@@ -1,7 +1,8 @@
-//! A commit when partitions go to another consumer: the last chance before somebody else goes on with them.
+//! A commit when partitions are revoked, which is the last chance before another consumer takes them over.
 //!
-//! For loops that commit seldom otherwise. The offsets are noted one by one: `Rebalance::commit_sync` would commit all that
-//! was returned, and after an error, when closing revokes the partitions, that is more than was processed.
+//! Use this in loops that rarely commit otherwise. The example tracks processed offsets itself, because
+//! `Rebalance::commit_sync` would commit all returned records. When the consumer closes after an error, that is more
+//! than it has processed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use thalweg::{
 
 use crate::orders::{self, Place, Result};
 
-/// What was processed and is not committed, by partition: where to go on.
+/// The offsets to commit for each partition, covering the records processed since the last commit.
 #[derive(Clone, Default)]
 struct Processed(Arc<Mutex<BTreeMap<TopicPartition, OffsetAndMetadata>>>);
 
@@ -36,7 +37,7 @@ impl RebalanceListener for Processed {
         Ok(rebalance.commit_sync_offsets(&self.take())?)
     }
 
-    /// Somebody else has them already: a commit would be refused.
+    /// Discards the offsets. Other consumers may already own the partitions, so a commit would be rejected.
     fn on_partitions_lost(&mut self, _: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
         self.take();
         Ok(())
@@ -51,9 +52,10 @@ fn subscribe(store: &dyn Store) -> Result<(Consumer, Processed)> {
     Ok((consumer, processed))
 }
 
-/// What the loop of a consumer does each time.
+/// Runs one iteration of a consumer's poll loop.
 fn consume(
-    (consumer, processed): &mut (Consumer, Processed),
+    consumer: &mut Consumer,
+    processed: &Processed,
     mut bill: impl FnMut(&ConsumerRecord<'_>) -> Result<()>,
 ) -> Result<()> {
     for record in consumer.poll(Duration::from_millis(10))?.iter() {
@@ -63,10 +65,10 @@ fn consume(
     Ok(())
 }
 
-/// Far more than it takes, also where the members of a group are on different machines.
+/// A generous limit on iterations, which also suffices on a Kafka cluster.
 const ROUNDS_MAX: u32 = 2000;
 
-/// Two consumers in turn on one thread, so that it always runs in the same way.
+/// Alternates between two consumers on one thread, so that the run is deterministic.
 pub(crate) fn run(place: &Place) -> Result<&'static str> {
     let store = orders::open(place, 2)?;
     let billed = RefCell::new(Vec::new());
@@ -74,20 +76,20 @@ pub(crate) fn run(place: &Place) -> Result<&'static str> {
         billed.borrow_mut().push(orders::number(record)?);
         Ok(())
     };
-    let mut first = subscribe(&*store)?;
-    consume(&mut first, bill)?;
-    let mut second = subscribe(&*store)?;
+    let (mut first, first_processed) = subscribe(&*store)?;
+    consume(&mut first, &first_processed, bill)?;
+    let (mut second, second_processed) = subscribe(&*store)?;
     let mut shares = [2, 0];
     for _ in 0..ROUNDS_MAX {
-        consume(&mut second, bill)?;
-        consume(&mut first, bill)?;
-        shares = [first.0.assignment().len(), second.0.assignment().len()];
+        consume(&mut second, &second_processed, bill)?;
+        consume(&mut first, &first_processed, bill)?;
+        shares = [first.assignment().len(), second.assignment().len()];
         if shares == [1, 1] && orders::COUNT as usize <= billed.borrow().len() {
             break;
         }
     }
-    first.0.close()?;
-    second.0.close()?;
+    first.close()?;
+    second.close()?;
     orders::expect_each_once(billed.into_inner())?;
     if shares != [1, 1] {
         return Err(format!("the consumers have {shares:?} partitions instead of one each").into());
@@ -99,9 +101,11 @@ pub(crate) fn run(place: &Place) -> Result<&'static str> {
         committed.as_ref().is_some_and(|committed| committed.offset() == *end)
     };
     if !committed.iter().zip(&ends).all(is_committed) {
-        return Err(format!("not all that was billed is committed: {committed:?} of {ends:?}").into());
+        return Err(
+            format!("some billed orders were not committed: the offsets are {committed:?}, the ends {ends:?}").into()
+        );
     }
     last.close()?;
     store.close()?;
-    Ok("a second consumer took over a partition: it began behind what the first had billed")
+    Ok("a second consumer took over a partition: it resumed after the orders that the first had billed")
 }

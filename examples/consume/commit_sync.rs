@@ -1,4 +1,4 @@
-//! A commit after each batch, which is waited for: nothing is lost, and after a crash at most one batch comes twice.
+//! A synchronous commit after each batch. Nothing is lost, and at most one batch is redelivered after a crash.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,7 +20,8 @@ fn consume(
             bill(&record)?;
         }
         if let Err(error) = consumer.commit_sync() {
-            // The partitions are others' by now, or are being shared out: the batch can come twice. The next poll takes part.
+            // The partitions were reassigned or are being rebalanced, so the batch may be redelivered. The next poll
+            // rejoins the group.
             let passes = matches!(error.kind(), ErrorKind::CommitFailed { .. } | ErrorKind::RebalanceInProgress { .. });
             if !passes {
                 return Err(error.into());

@@ -1,4 +1,5 @@
-//! Explicit offsets every so many records, however large the batches are: after a crash fewer than that come twice.
+//! A commit of explicit offsets every N records, regardless of batch size. Fewer than N records are redelivered after a
+//! crash.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,8 +20,8 @@ fn consume(
     let mut consumer = store.consumer(config.enable_auto_commit(false))?;
     consumer.subscribe(&["orders"])?;
     while !stop.load(Ordering::Relaxed) {
-        // By partition, where to go on. Made anew for each batch: the next poll may give a partition to somebody else, whom
-        // an old entry would set back.
+        // The next offset of each partition. Start afresh for each batch, because the next poll may move a partition to
+        // another consumer, whose progress a stale entry would undo.
         let mut offsets = BTreeMap::new();
         for (number, record) in (1..).zip(consumer.poll(Duration::from_secs(1))?.iter()) {
             bill(&record)?;

@@ -1,15 +1,15 @@
-//! Ways to consume and to commit, one in each file beside this one, to copy from.
+//! Patterns for consuming and committing, one per file in this directory, ready to copy.
 //!
 //! ```text
 //! cargo run --example consume -- [--dir DIR | --bootstrap-server HOST:PORT] [PATTERN]...
 //! ```
 //!
-//! Runs the patterns that are named, or all, and says what came of each. In every file `consume` is the pattern, and `run`
-//! shows it: mostly the application fails at an order, another consumer goes on, and what was billed twice or not at all is
-//! compared with what the pattern promises. What else they need is in `orders.rs`.
+//! Runs the named patterns, or all of them, and prints each result. In every file, `consume` is the pattern and `run`
+//! demonstrates it. Usually the application fails on one order, a second consumer takes over, and duplicates and losses
+//! are compared with what the pattern guarantees. The shared setup is in `orders.rs`.
 //!
-//! Each pattern has a data directory of its own, which is gone afterwards unless DIR is given. With `--bootstrap-server` they run
-//! on a Kafka cluster without a topic `orders`, if the example is built with `--features kafka`.
+//! Each pattern has its own data directory, which is removed afterwards unless DIR is given. With `--bootstrap-server`,
+//! the patterns run on a Kafka cluster, which must not have a topic `orders`. That needs `--features kafka`.
 
 mod async_retry;
 mod async_then_sync;
@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use orders::{Place, Result};
 
-/// A name, and what runs the pattern in a place of its own and returns what it has shown.
+/// A pattern's name, and the function that demonstrates it and returns a summary.
 type Pattern = (&'static str, fn(&Place) -> Result<&'static str>);
 
 const PATTERNS: [Pattern; 10] = [
@@ -49,13 +49,13 @@ const PATTERNS: [Pattern; 10] = [
     ("time_travel", time_travel::run),
 ];
 
-/// Far more than all patterns take. One that has lost an order would wait for it for ever.
+/// A generous limit for all patterns together. A pattern that lost an order would otherwise wait forever.
 const TIME_LIMIT: Duration = Duration::from_secs(300);
 
 fn main() -> ExitCode {
     thread::spawn(|| {
         thread::sleep(TIME_LIMIT);
-        complain(&"it took too long");
+        complain(&"timed out: a pattern did not finish");
         process::exit(1);
     });
     match run() {
@@ -83,7 +83,7 @@ fn run() -> Result<()> {
     Ok(())
 }
 
-/// The directory or the cluster, if there is one, and the patterns that were asked for.
+/// Parses the command line into the directory, the cluster address and the patterns to run.
 fn arguments() -> Result<(Option<PathBuf>, Option<String>, Vec<Pattern>)> {
     let (mut dir, mut cluster, mut patterns) = (None, None, Vec::new());
     let mut arguments = env::args_os().skip(1);
@@ -94,13 +94,13 @@ fn arguments() -> Result<(Option<PathBuf>, Option<String>, Vec<Pattern>)> {
         }
         if argument == "--bootstrap-server" {
             let address = arguments.next().ok_or("--bootstrap-server needs an address")?;
-            cluster = Some(address.into_string().map_err(|_| "the address of a cluster is text")?);
+            cluster = Some(address.into_string().map_err(|_| "the cluster address is not valid UTF-8")?);
             continue;
         }
         let named = PATTERNS.into_iter().find(|(name, _)| argument == *name);
         patterns.push(named.ok_or_else(|| {
             let names = PATTERNS.map(|(name, _)| name).join(", ");
-            format!("{} is not a pattern; there are {names}", argument.display())
+            format!("unknown pattern {}; the patterns are {names}", argument.display())
         })?);
     }
     if patterns.is_empty() {
@@ -110,5 +110,5 @@ fn arguments() -> Result<(Option<PathBuf>, Option<String>, Vec<Pattern>)> {
 }
 
 fn complain(error: &dyn std::fmt::Display) {
-    let _ = writeln!(io::stderr(), "consume: {error}"); // there is nobody left to tell
+    let _ = writeln!(io::stderr(), "consume: {error}"); // a failure to write to stderr cannot be reported
 }

@@ -1,4 +1,4 @@
-//! What the patterns are shown with: a topic with orders, and an application that bills them.
+//! The setup that all patterns share: a topic of orders, and an application that bills them.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -9,28 +9,28 @@ use thalweg::{BrokerConfig, ConsumerRecord, ProducerConfig, ProducerRecord, Stor
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-/// What the application does with an order.
+/// The application's handler for an order.
 type Bill<'a> = dyn FnMut(&ConsumerRecord<'_>) -> Result<()> + 'a;
 
-/// There are orders 0 to 19.
+/// The number of orders. They are numbered from 0.
 pub(crate) const COUNT: u32 = 20;
 
-/// What the failure that is part of the show says.
+/// The message of the deliberate billing failure.
 const FAILURE: &str = "the order cannot be billed";
 
-/// Where the orders are.
+/// Where the topic of orders is stored.
 pub(crate) struct Place {
     pub(crate) dir: PathBuf,
-    /// The address of a Kafka cluster, which takes the place of the directory.
+    /// The address of a Kafka cluster to use instead of the directory.
     pub(crate) cluster: Option<String>,
 }
 
-/// A store with orders in it.
+/// Opens a store, and fills its topic with orders.
 pub(crate) fn open(place: &Place, partitions: i32) -> Result<Box<dyn Store>> {
     Ok(open_failing(place, partitions)?.0)
 }
 
-/// As [`open`], on a disk that can be made to fail. That of a cluster cannot.
+/// Like [`open`], and also returns the simulated disk for injecting faults. Faults have no effect on a cluster.
 pub(crate) fn open_failing(place: &Place, partitions: i32) -> Result<(Box<dyn Store>, SimulatedDisk)> {
     let disk = SimulatedDisk::new();
     let store: Box<dyn Store> = match &place.cluster {
@@ -41,17 +41,19 @@ pub(crate) fn open_failing(place: &Place, partitions: i32) -> Result<(Box<dyn St
     Ok((store, disk))
 }
 
-/// A cluster that has no topic `orders`: the patterns make one, and delete it.
+/// Connects to a cluster. Fails if it already has a topic `orders`, because the patterns create and delete that topic.
 #[cfg(feature = "kafka")]
 fn connect(address: &str) -> Result<Box<dyn Store>> {
     let cluster = thalweg::kafka::Cluster::connect(address)?;
     if cluster.topic("orders").is_ok() {
-        return Err("the cluster has a topic orders: the example needs one of its own, and deletes it".into());
+        return Err(
+            "the cluster already has a topic named orders; the example needs to create and delete its own".into()
+        );
     }
     Ok(Box::new(cluster))
 }
 
-/// Removes what a pattern has made, whatever came of it. Directories are the caller's.
+/// Deletes the topic that a pattern created on a cluster. The caller removes directories.
 #[cfg(feature = "kafka")]
 pub(crate) fn clean(place: &Place) -> Result<()> {
     let Some(address) = &place.cluster else { return Ok(()) };
@@ -73,9 +75,9 @@ fn connect(address: &str) -> Result<Box<dyn Store>> {
     Err(format!("to reach {address}, build it with --features kafka").into())
 }
 
-/// Sends the orders, in turn to the partitions.
+/// Creates the topic, and sends the orders to its partitions round-robin.
 fn send(store: &dyn Store, partitions: i32) -> Result<()> {
-    // They are older than a topic keeps its records by default.
+    // Turn off retention, because the orders' timestamps are older than the default allows.
     store.create_topic("orders", partitions, TopicConfig::new().retention(None))?;
     let producer = store.producer(ProducerConfig::new())?;
     let mut acks = Vec::new();
@@ -88,18 +90,19 @@ fn send(store: &dyn Store, partitions: i32) -> Result<()> {
     Ok(producer.close()?)
 }
 
-/// When an order was placed: one came each minute.
+/// Returns the timestamp of an order. They are one minute apart.
 pub(crate) fn placed_at(order: u32) -> Timestamp {
     const FIRST: Timestamp = 1_700_000_000_000;
     FIRST + Timestamp::from(order) * 60_000
 }
 
-/// The number of the order that a record has.
+/// Parses the order number in a record.
 pub(crate) fn number(record: &ConsumerRecord<'_>) -> Result<u32> {
     Ok(str::from_utf8(record.value().unwrap_or_default())?.parse()?)
 }
 
-/// Has `consume` bill orders until `failing` fails, and another time until all are billed. Returns them as they were billed.
+/// Runs `consume` until billing the order `failing` fails, then runs it again until all orders are billed. Returns the
+/// billed orders in sequence, including duplicates.
 pub(crate) fn bill_all(failing: u32, consume: impl Fn(&AtomicBool, &mut Bill<'_>) -> Result<()>) -> Result<Vec<u32>> {
     let (stop, mut billed) = (AtomicBool::new(false), Vec::new());
     let failed = consume(&stop, &mut |record| match number(record)? {
@@ -122,19 +125,19 @@ pub(crate) fn bill_all(failing: u32, consume: impl Fn(&AtomicBool, &mut Bill<'_>
     Ok(billed)
 }
 
-/// Compares what was billed with what should have been.
+/// Fails unless exactly the expected orders were billed, in that sequence.
 pub(crate) fn expect(billed: &[u32], expected: impl IntoIterator<Item = u32>) -> Result<()> {
     let expected: Vec<_> = expected.into_iter().collect();
     if billed == expected { Ok(()) } else { Err(format!("billed {billed:?} instead of {expected:?}").into()) }
 }
 
-/// As [`expect`], for several partitions, between which there is no order: each order was billed once.
+/// Fails unless each order was billed exactly once, in any sequence.
 pub(crate) fn expect_each_once(mut billed: Vec<u32>) -> Result<()> {
     billed.sort_unstable();
     expect(&billed, 0..COUNT)
 }
 
-/// Has the next write fail, once: the system is short of memory, which passes.
+/// Returns a fault that fails the next write once with `ENOMEM`, which is a transient error.
 pub(crate) fn short_of_memory() -> Fault {
     const ENOMEM: i32 = 12;
     Fault::of(OperationKind::Write).errno(ENOMEM)

@@ -1,5 +1,5 @@
-//! Offsets that are stored with the results, in one transaction of the application's own database: whatever fails, nothing is
-//! lost and nothing counts twice. The group shares out the partitions, and its committed offsets are not used.
+//! Offsets stored with the results, in one transaction of the application's own database. No failure can then lose a
+//! record or count it twice. The group only assigns the partitions, and its committed offsets are not used.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use thalweg::{
 
 use crate::orders::{self, COUNT, Place, Result};
 
-/// Stands for the application's database: what happens while it is locked is one transaction.
+/// A stand-in for the application's database. Everything done under its lock counts as one transaction.
 #[derive(Clone, Default)]
 struct Database(Arc<Mutex<Tables>>);
 
@@ -21,7 +21,7 @@ struct Database(Arc<Mutex<Tables>>);
 struct Tables {
     /// Sum of the numbers of all orders that were billed.
     total: u32,
-    /// By partition, the offset to go on at.
+    /// The next offset to read in each partition.
     offsets: BTreeMap<TopicPartition, Offset>,
 }
 
@@ -30,7 +30,8 @@ impl Database {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds an order, unless it counts already: a consumer that was stuck may not know yet that another has its partition.
+    /// Adds an order to the total, unless it is already included. A stalled consumer may not know yet that its
+    /// partition was reassigned.
     fn store(&self, record: &ConsumerRecord<'_>) -> Result<()> {
         let order = orders::number(record)?;
         let mut tables = self.begin();
@@ -43,7 +44,8 @@ impl Database {
     }
 }
 
-/// Goes on where the database is. A partition that it does not know begins as `auto.offset.reset` says.
+/// Resumes each assigned partition at the offset in the database. `auto.offset.reset` applies to partitions without
+/// one.
 impl RebalanceListener for Database {
     fn on_partitions_assigned(&mut self, rebalance: &mut Rebalance<'_>, new: &[TopicPartition]) -> ListenerResult {
         let tables = self.begin();
@@ -81,5 +83,5 @@ pub(crate) fn run(place: &Place) -> Result<&'static str> {
     orders::expect_each_once(billed)?;
     orders::expect(&[database.begin().total], [(0..COUNT).sum()])?;
     store.close()?;
-    Ok("order 7 failed: the next consumer began with it, and the total is right")
+    Ok("order 7 failed: the next consumer resumed at it, and the total is correct")
 }

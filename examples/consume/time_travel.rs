@@ -1,6 +1,6 @@
-//! Reading again from a moment on: what was processed since was processed wrongly, or is needed once more elsewhere.
+//! Rereading from a point in time, because the records since then were processed wrongly or are needed elsewhere.
 //!
-//! This consumer has no group, so that nobody else is disturbed. To have a whole group go back, stop its consumers and call
+//! This consumer has no group, so it affects no other consumer. To rewind a whole group, stop its consumers and call
 //! `Broker::reset_group_offsets` with `OffsetReset::ToTime`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ fn consume_since(
     let partitions = 0..store.topic("orders")?.partitions();
     let partitions: Vec<_> = partitions.map(|number| TopicPartition::new("orders", number)).collect();
     consumer.assign(&partitions)?;
-    let ends = consumer.end_offsets(&partitions)?; // asked for first: what comes later is late enough
+    let ends = consumer.end_offsets(&partitions)?; // first, so that records sent meanwhile are not skipped
     let times: Vec<_> = partitions.into_iter().map(|partition| (partition, time)).collect();
     for ((partition, found), (_, end)) in consumer.offsets_for_times(&times)?.into_iter().zip(ends) {
         consumer.seek(&partition, found.map_or(end, |found| found.offset()))?;
@@ -35,7 +35,7 @@ fn consume_since(
 
 pub(crate) fn run(place: &Place) -> Result<&'static str> {
     let store = orders::open(place, 2)?;
-    // The last order is in one partition: the other has nothing that late, and is read from its end.
+    // In the second case, only one partition has an order that recent. The other is read from its end.
     for since in [12, COUNT - 1] {
         let (stop, mut billed) = (AtomicBool::new(false), Vec::new());
         consume_since(orders::placed_at(since), &*store, &stop, |record| {
@@ -47,5 +47,5 @@ pub(crate) fn run(place: &Place) -> Result<&'static str> {
         orders::expect(&billed, since..COUNT)?;
     }
     store.close()?;
-    Ok("the orders since minute 12 were billed again, and then the last one alone")
+    Ok("the orders since minute 12 were billed again, and then only the last one")
 }

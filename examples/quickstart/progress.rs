@@ -1,8 +1,8 @@
-//! How far something has got, in one line of a terminal.
+//! A one-line progress indicator for the terminal.
 
 use std::io::{self, IsTerminal, Write};
 
-/// Shown on a terminal, hidden elsewhere. Dropping it clears its line.
+/// A progress counter, shown only if stderr is a terminal. Dropping it clears its line.
 pub struct Progress {
     what: &'static str,
     done: u64,
@@ -15,7 +15,7 @@ impl Progress {
         Progress { what, done: 0, of, is_shown: io::stderr().is_terminal() }
     }
 
-    /// One more is done.
+    /// Counts one more item, and redraws the line after each percent.
     pub fn step(&mut self) {
         self.done += 1;
         let part = (self.of / 100).max(1);
@@ -25,7 +25,7 @@ impl Progress {
     }
 
     fn show(&self, line: std::fmt::Arguments<'_>) {
-        let _ = write!(io::stderr(), "\r\x1b[K{line}"); // the work goes on without it
+        let _ = write!(io::stderr(), "\r\x1b[K{line}"); // progress output is optional
     }
 }
 

@@ -6,8 +6,8 @@
 //!
 //! `--bootstrap-server HOST:PORT` does the same on a Kafka cluster, if it is built with `--features kafka`.
 //!
-//! A line is what stands before a line feed, whatever bytes these are; its key is its first field. Run again on the
-//! same directory, it consumes only what the second run sent.
+//! Lines end at a line feed and may contain any bytes. A line's key is its first field. A second run on the same
+//! directory consumes only the records of that run.
 
 use std::env;
 use std::error::Error;
@@ -35,11 +35,11 @@ Sends every line of FILE to a topic, consumes what is new, commits and reports.
   --partitions N   number of partitions of a new topic (default: 4)
   --group G        consumer group (default: quickstart)
   --bootstrap-server HOST:PORT
-                   a Kafka cluster in the place of a directory; needs cargo's --features kafka
+                   a Kafka cluster instead of a directory; needs cargo's --features kafka
   -h, --help       show this text
   FILE             what to send; without it a small bundled log is sent";
 
-/// What is sent when no file is named.
+/// The input that is sent when no file is given.
 const BUNDLED: &[u8] = include_bytes!("quickstart.log");
 
 fn main() -> ExitCode {
@@ -49,21 +49,21 @@ fn main() -> ExitCode {
         Err(reason) => Err((format!("{reason}; --help shows the usage"), 2)),
     };
     let Err((reason, status)) = outcome else { return ExitCode::SUCCESS };
-    let _ = writeln!(io::stderr(), "quickstart: {reason}"); // there is nobody left to tell
+    let _ = writeln!(io::stderr(), "quickstart: {reason}"); // a failure here cannot be reported
     ExitCode::from(status)
 }
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 fn run(options: &Options) -> Result<()> {
-    // Read first: a file that is not there must not leave a data directory behind.
+    // Read the input first, so that a missing file does not leave a data directory behind.
     let input = options.read_input()?;
     let store = open(options)?;
     let outcome = send_and_consume(&*store, options, &input);
     outcome.and(store.close().map_err(Into::into))
 }
 
-/// The cluster, if there is one, and else the directory. Nothing behind it knows which.
+/// Opens the cluster if one is given, and otherwise the directory. The rest of the program works the same with both.
 fn open(options: &Options) -> Result<Box<dyn Store>> {
     if let Some(address) = &options.cluster {
         #[cfg(feature = "kafka")]
@@ -86,7 +86,7 @@ fn send_and_consume(store: &dyn Store, options: &Options, input: &[u8]) -> Resul
         .group_id(options.group.as_str())
         .auto_offset_reset(AutoOffsetReset::Earliest)
         .enable_auto_commit(false);
-    let mut consumer = store.consumer(config)?; // first, so that a bad group is refused before anything is sent
+    let mut consumer = store.consumer(config)?; // first, so that an invalid group fails before anything is sent
     let topic = open_topic(store, options)?;
     let sent = send(store, &topic, input)?;
     let rows = Row::of_topic(&topic, &consumer)?;
@@ -108,15 +108,17 @@ fn send_and_consume(store: &dyn Store, options: &Options, input: &[u8]) -> Resul
     Ok(())
 }
 
-/// Creates the topic, or takes it as it is.
+/// Creates the topic, or uses the existing one unchanged.
 fn open_topic(store: &dyn Store, options: &Options) -> Result<TopicDescription> {
     let (topic, how) = match store.create_topic(&options.topic, options.partitions, TopicConfig::new()) {
         Ok(topic) => (topic, "created".to_owned()),
         Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
             let topic = store.topic(&options.topic)?;
             let how = match topic.partitions() {
-                count if options.wants_other_than(count) => format!("was there; not changed to {}", options.partitions),
-                _ => "was there".to_owned(),
+                count if options.wants_other_than(count) => {
+                    format!("already existed; not changed to {}", options.partitions)
+                }
+                _ => "already existed".to_owned(),
             };
             (topic, how)
         }
@@ -127,7 +129,7 @@ fn open_topic(store: &dyn Store, options: &Options) -> Result<TopicDescription> 
     Ok(topic)
 }
 
-/// Sends every line and returns when all of them are acknowledged: they then survive what the topic promises.
+/// Sends every line, and returns when all are acknowledged. They are then as durable as the topic requires.
 fn send(store: &dyn Store, topic: &TopicDescription, input: &[u8]) -> Result<Throughput> {
     let producer = store.producer(ProducerConfig::new())?;
     let mut progress = Progress::new("sending", lines(input).count() as u64);
@@ -138,7 +140,7 @@ fn send(store: &dyn Store, topic: &TopicDescription, input: &[u8]) -> Result<Thr
         if let Some(Err(error)) = ack.try_wait()
             && error.is_retriable()
         {
-            return Err(error.into()); // it was tried for long enough, and the next line would not fare better
+            return Err(error.into()); // it has already timed out, and the next line would too
         }
         acks.push(ack);
         progress.step();
@@ -167,7 +169,7 @@ fn send(store: &dyn Store, topic: &TopicDescription, input: &[u8]) -> Result<Thr
     }
 }
 
-/// Polls until the consumer stands at the end of every partition, as `rows` have it.
+/// Polls until the consumer has reached the end offset in `rows` for every partition.
 fn consume(consumer: &mut Consumer, topic: &TopicDescription, rows: &[Row], expected: u64) -> Result<Throughput> {
     let mut progress = Progress::new("consuming", expected);
     let watch = Watch::start();
@@ -190,7 +192,7 @@ fn consume(consumer: &mut Consumer, topic: &TopicDescription, rows: &[Row], expe
 }
 
 fn is_at_end(consumer: &mut Consumer, rows: &[Row]) -> thalweg::Result<bool> {
-    let assigned = consumer.assignment(); // between machines the group takes a moment to share them out
+    let assigned = consumer.assignment(); // on a cluster, the assignment takes a moment to arrive
     for row in rows {
         if !assigned.contains(&row.partition) || consumer.position(&row.partition)? < row.end {
             return Ok(false);
@@ -199,17 +201,17 @@ fn is_at_end(consumer: &mut Consumer, rows: &[Row]) -> thalweg::Result<bool> {
     Ok(true)
 }
 
-/// What stands before each line feed, and what stands behind the last one if that is anything.
+/// Splits the input at line feeds. The last line needs no line feed.
 fn lines(input: &[u8]) -> impl Iterator<Item = &[u8]> {
     input.split_inclusive(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\n").unwrap_or(line))
 }
 
-/// The bytes before the first white space. May be empty.
+/// Returns the bytes before the first whitespace, which may be none.
 fn first_field(line: &[u8]) -> &[u8] {
     line.split(u8::is_ascii_whitespace).next().unwrap_or(line)
 }
 
-/// A partition as the group sees it.
+/// The offsets of one partition, as a row of the final report.
 struct Row {
     partition: TopicPartition,
     start: Offset,
@@ -231,7 +233,8 @@ impl Row {
         Ok(starts.zip(ends).zip(committed).map(row).collect())
     }
 
-    /// Records that the group has not consumed. Without a commit in the log it begins at the log's start.
+    /// Returns the number of records that the group has not consumed. Without a valid commit, it counts from the log
+    /// start.
     fn lag(&self) -> u64 {
         let next = self.committed.filter(|next| (self.start..=self.end).contains(next)).unwrap_or(self.start);
         (self.end - next).unsigned_abs()
@@ -247,7 +250,7 @@ impl fmt::Display for Row {
     }
 }
 
-/// How many records, how fast.
+/// The records and bytes that were processed, and the time that it took.
 struct Throughput {
     records: u64,
     bytes: u64,
@@ -267,7 +270,7 @@ impl fmt::Display for Throughput {
 struct Watch(Instant);
 
 impl Watch {
-    #[expect(clippy::disallowed_methods, reason = "the ban is for the engine, whose tests control the time")]
+    #[expect(clippy::disallowed_methods, reason = "the ban applies to the engine, whose tests control the clock")]
     fn start() -> Self {
         Watch(Instant::now())
     }
@@ -277,7 +280,7 @@ impl Watch {
     }
 }
 
-/// A number with a comma before every three digits.
+/// Formats a number with commas as thousands separators.
 struct Grouped(u64);
 
 impl fmt::Display for Grouped {
@@ -311,7 +314,7 @@ struct Options {
 }
 
 impl Options {
-    /// `None` if help was asked for.
+    /// Parses the command line. Returns `None` for `--help`.
     fn parse(arguments: impl Iterator<Item = OsString>) -> std::result::Result<Option<Self>, String> {
         let mut options = Options {
             dir: "./thalweg-data".into(),
@@ -330,13 +333,13 @@ impl Options {
                 Some("-h" | "--help") if !only_files => return Ok(None),
                 Some(name) if !only_files && name.starts_with('-') => options.set(name, &mut arguments)?,
                 _ if options.file.is_none() => options.file = Some(argument.into()),
-                _ => return Err(format!("one FILE is enough, {} is a second one", argument.display())),
+                _ => return Err(format!("only one FILE is allowed, but {} is a second one", argument.display())),
             }
         }
         Ok(Some(options))
     }
 
-    /// Takes an option with its value, which stands behind `=` or is the next argument.
+    /// Sets an option. Its value follows `=`, or is the next argument.
     fn set(&mut self, option: &str, rest: &mut impl Iterator<Item = OsString>) -> std::result::Result<(), String> {
         let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
         if !["--dir", "--topic", "--partitions", "--group", "--bootstrap-server"].contains(&name) {
@@ -371,5 +374,8 @@ impl Options {
 }
 
 fn text(option: &str, value: &OsStr) -> std::result::Result<String, String> {
-    value.to_str().map(str::to_owned).ok_or_else(|| format!("{option} needs text, not {}", value.display()))
+    value
+        .to_str()
+        .map(str::to_owned)
+        .ok_or_else(|| format!("the value of {option} is not valid UTF-8: {}", value.display()))
 }

@@ -1,16 +1,18 @@
-//! A thousand who wait, and two who append: no wake-up is lost.
+//! A stress test with a thousand waiting fetches and two appending threads, in which no wake-up may be lost.
 //!
 //! | variable | default | |
 //! |---|---|---|
-//! | `THALWEG_STRESS_ROUNDS` | 200000 | waits that have to end |
+//! | `THALWEG_STRESS_ROUNDS` | 200000 | waits that must complete |
 //!
-//! Groups play a game of catch. Each has two partitions, one of each appender, and those who wait for the one, the other, or
-//! both together, as tasks and as threads. A round is a few batches in both partitions; the next one begins when everybody of
-//! the group has everything of it. So nothing comes that would make up for a wake-up that was lost: the group stands
-//! still, and is named. Those who are first in the next round register while the appenders are at it. Segments are small:
-//! most rounds go over the end of one somewhere.
+//! The readers form groups. Each group has two partitions, one per appender, and its readers wait for one of them or
+//! for both, as tasks or as threads. A round is a few batches in both partitions. The next round starts only when every
+//! reader of the group has all of them. So no later append can mask a lost wake-up: the group stalls, and the test
+//! reports it.
+//!
+//! The fastest readers register for the next round while the appenders are writing it. Segments are small, so most
+//! rounds cross a segment boundary in some partition.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once and say where")]
+#![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -28,32 +30,32 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
-/// Number of waits that have to end.
+/// The environment variable for the number of waits that must complete.
 const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
 
 const GROUPS: usize = 32;
 
-/// Waits as tasks in each group: a third of them each for one partition, the other, and both.
+/// Async readers per group. A third each wait for the first partition, the second, and both.
 const TASKS: usize = 31;
 
-/// In every second group a thread waits, too.
+/// The total number of readers. Every second group also has a blocking one.
 const WAITERS: usize = GROUPS * TASKS + GROUPS / 2;
 
 /// Threads that poll the tasks.
 const EXECUTORS: usize = 2;
 
-/// Batches of one record each that a round has in each partition, and what one takes.
+/// The number of single-record batches per round and partition. `BATCH` is the size of each in bytes.
 const BATCHES: usize = 3;
 const BATCH: usize = 100;
 
-/// A few rounds.
+/// The segment size in bytes, which holds a few rounds.
 const SEGMENT: u64 = 2500;
 
-/// If nothing moves for so long, something was lost.
+/// If no wait completes for this long, a wake-up was lost.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
-fn no_wake_up_is_lost() {
+fn concurrent_fetches_lose_no_wake_up() {
     let waits: usize = std::env::var(ROUNDS).map_or(200_000, |waits| waits.parse().unwrap());
     let rounds = waits.div_ceil(WAITERS);
     let memory = std::path::Path::new("/dev/shm");
@@ -92,7 +94,7 @@ fn no_wake_up_is_lost() {
         game.watch(|| has_ended.recv_timeout(PATIENCE));
     }
     threads.into_iter().for_each(|thread| thread.join().unwrap());
-    say(&format!("{WAITERS} wait for {} partitions in {GROUPS} groups: {}", 2 * GROUPS, game.counts()));
+    say(&format!("{WAITERS} readers on {} partitions in {GROUPS} groups: {}", 2 * GROUPS, game.counts()));
     assert!(waits as u64 <= game.waits.load(Ordering::Relaxed));
 }
 
@@ -100,29 +102,29 @@ struct Game {
     rounds: usize,
     groups: Vec<Group>,
     appenders: OnceLock<Vec<Thread>>,
-    /// Waits that have ended, and polls that came too early or for nothing.
+    /// The number of completed waits. `pending` counts the async fetches that were not ready on their first poll.
     waits: AtomicU64,
     pending: AtomicU64,
-    /// Of the polls, those that a wake-up led to.
+    /// The number of task polls that a wake-up caused.
     woken: AtomicU64,
 }
 
 struct Group {
     partitions: [Arc<Partition>; 2],
-    /// The round that is being appended, or is to be.
+    /// The round that is being appended, or is next.
     round: AtomicUsize,
-    /// Who does not have everything of it yet.
+    /// The number of readers that have not read the whole round yet.
     missing: AtomicUsize,
     size: usize,
 }
 
-/// One who waits, and for what.
+/// A reader of one group, and the condition that it waits for.
 struct Player {
     game: Arc<Game>,
     group: usize,
     /// The first partition, the second, or both.
     which: Which,
-    /// How many batches it waits for at once, at most.
+    /// The maximum number of batches that one fetch waits for.
     batches: usize,
 }
 
@@ -173,12 +175,12 @@ impl Game {
                 }
             }
             if !has_appended {
-                thread::park(); // who ends a round unparks
+                thread::park(); // the reader that finishes a round unparks this thread
             }
         }
     }
 
-    /// Somebody of a group has everything of a round; the last one begins the next.
+    /// Records that a reader has read the whole round. The group's last reader starts the next round.
     fn has_everything(&self, number: usize) {
         let group = &self.groups[number];
         if group.missing.fetch_sub(1, Ordering::AcqRel) == 1 {
@@ -188,14 +190,14 @@ impl Game {
         }
     }
 
-    /// Waits as a thread.
+    /// Runs a blocking reader for `group`.
     fn block(self: &Arc<Self>, group: usize) {
         let which = [Which::One(0), Which::Both, Which::One(1), Which::Both][group / 2 % 4];
         let player = Player { game: Arc::clone(self), group, which, batches: 1 + group / 2 % BATCHES };
         player.play_blocking();
     }
 
-    /// Polls its share of the tasks until all of them have ended.
+    /// Polls this executor's share of the async readers until they have all finished.
     fn execute(self: &Arc<Self>, executor: usize) {
         let queue = Arc::new(Queue::default());
         let players = (0..GROUPS * TASKS).filter(|number| number % EXECUTORS == executor).map(|number| {
@@ -226,7 +228,7 @@ impl Game {
     fn counts(&self) -> String {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         format!(
-            "{} rounds, {} waits ended, {} of the tasks' not at once; {} wake-ups of tasks",
+            "{} rounds, {} waits completed, {} async fetches had to wait, {} task wake-ups",
             self.rounds * GROUPS,
             load(&self.waits),
             load(&self.pending),
@@ -234,8 +236,8 @@ impl Game {
         )
     }
 
-    /// Calls `wait` until it gives something. If nothing has moved meanwhile, the test has failed, and its threads will
-    /// not end.
+    /// Calls `wait` until it succeeds. If no fetch completed during a timeout, aborts the process, because the stalled
+    /// threads would never exit.
     fn watch(&self, wait: impl Fn() -> Result<(), RecvTimeoutError>) {
         loop {
             let before = self.waits.load(Ordering::Relaxed);
@@ -250,14 +252,14 @@ impl Game {
                         say(&format!("group {number}: round {round}, {missing} of {} wait, ends {ends:?}", group.size));
                     }
                 }
-                say(&format!("a wake-up was lost: nothing has moved for {PATIENCE:?}; {}", self.counts()));
+                say(&format!("a wake-up was lost: no progress for {PATIENCE:?}; {}", self.counts()));
                 std::process::abort();
             }
         }
     }
 }
 
-/// Prints a line that is seen although the process ends before the test does.
+/// Prints a line that bypasses the test harness's capture, so that it is visible after an abort.
 fn say(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
@@ -271,11 +273,11 @@ impl Player {
         }
     }
 
-    /// What to wait for where `missing` records of a round are still to come.
+    /// Returns the number of bytes to wait for while `missing` records of the round are unread.
     fn min_bytes(&self, missing: i64) -> usize {
         let batches = match self.which {
             Which::One(_) => self.batches,
-            Which::Both => 2 * BATCHES - self.batches + 1, // never in one partition alone
+            Which::Both => 2 * BATCHES - self.batches + 1, // more than one partition alone can provide
         };
         BATCH * batches.min(missing as usize)
     }
@@ -284,7 +286,7 @@ impl Player {
         FetchOptions::new().min_bytes(self.min_bytes(missing)).max_wait(Duration::MAX)
     }
 
-    /// Notes a wait that has ended with enough.
+    /// Checks that a fetch returned at least its `min_bytes`, and counts the wait.
     fn note(&self, fetched: &[Fetched], missing: i64) {
         let bytes: usize = fetched.iter().map(Fetched::len).sum();
         assert!(self.min_bytes(missing) <= bytes, "{bytes} bytes are not enough");
@@ -346,7 +348,7 @@ impl Player {
     }
 }
 
-/// Records of a round that somebody at these offsets does not have.
+/// Returns how many records up to the end of `round` a reader at these offsets has not read.
 fn missing(offsets: &[Offset], round: usize) -> i64 {
     offsets.iter().map(|offset| (round * BATCHES) as i64 - offset).sum()
 }
@@ -359,7 +361,7 @@ fn advance(partitions: &[Arc<Partition>], offsets: &mut [Offset], fetched: &[Fet
     }
 }
 
-/// A future that counts whether it was ready at once.
+/// A future wrapper that counts the fetch as pending if its first poll is not ready.
 struct Noted<'a, F> {
     game: &'a Game,
     of: F,
@@ -378,7 +380,7 @@ impl<F: Future + Unpin> Future for Noted<'_, F> {
     }
 }
 
-/// Tasks that were woken.
+/// The executor's queue of woken tasks.
 #[derive(Default)]
 struct Queue {
     tasks: Mutex<VecDeque<usize>>,

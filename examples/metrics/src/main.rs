@@ -1,11 +1,11 @@
-//! The numbers of a broker at an endpoint for Prometheus:
+//! Exports a broker's metrics at an HTTP endpoint for Prometheus:
 //!
 //! ```text
 //! cargo run --manifest-path examples/metrics/Cargo.toml
 //! curl http://127.0.0.1:9464/metrics
 //! ```
 //!
-//! With the argument `--once` it asks itself, prints what it gets and ends.
+//! With `--once`, it scrapes its own endpoint, prints the response and exits.
 
 use std::error::Error;
 use std::io::{Read, Write};

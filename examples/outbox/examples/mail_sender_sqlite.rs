@@ -1,6 +1,6 @@
-//! Sends mails, eight at a time. What fails is tried again later, and put aside after the third time.
+//! Sends mails with eight workers. A failed mail is retried later, and dead-lettered after the third attempt.
 //!
-//! It does what `examples/queue/mail_sender.rs` does, with a table of SQLite in the place of the queue.
+//! It does the same as `examples/queue/mail_sender.rs`, with an SQLite table instead of the queue.
 //!
 //! ```text
 //! cargo run --manifest-path examples/outbox/Cargo.toml --example mail_sender_sqlite
@@ -19,7 +19,8 @@ const TRIES: i16 = 3;
 const FIRST_RETRY_AFTER: i64 = 5; // ms
 const TIME_FOR_A_MAIL: i64 = 300_000;
 
-/// `due` is when a mail may be taken, in ms since 1970. Taking it sets the time at which another worker may, if this one dies.
+/// `due` is when a mail may be taken, in ms since the Unix epoch. Taking a mail moves it to when another worker may
+/// retry, in case this one dies.
 const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS mails (id INTEGER PRIMARY KEY, mail TEXT NOT NULL, tries INTEGER NOT NULL, due INTEGER NOT NULL);
     CREATE INDEX IF NOT EXISTS mails_by_due ON mails (due);
@@ -30,18 +31,18 @@ const TAKE: &str = "
     UPDATE mails SET tries = tries + 1, due = ?2
     WHERE id = (SELECT id FROM mails WHERE due <= ?1 ORDER BY due LIMIT 1) RETURNING id, mail, tries
 ";
-/// Nothing happens if another worker has the mail by now.
+/// These statements have no effect if another worker has taken the mail in the meantime.
 const DONE: &str = "DELETE FROM mails WHERE id = ?1 AND tries = ?2";
 const FAILED: &str = "UPDATE mails SET due = ?3 WHERE id = ?1 AND tries = ?2";
 const DEAD: &str = "INSERT INTO dead SELECT id, mail, tries, ?3 FROM mails WHERE id = ?1 AND tries = ?2";
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let dir = tempfile::tempdir()?; // an application has one that stays
+    let dir = tempfile::tempdir()?; // a real application uses a permanent directory
     let file = dir.path().join("mails.db");
     let database = open(&file)?;
     database.execute_batch(TABLES)?;
     for to in ["ann@home", "bob@busy", "carl@gone", "dora"] {
-        database.execute(PUSH, [to])?; // on the disk: it is sent, whatever happens to this program
+        database.execute(PUSH, [to])?; // durable: the mail is sent even if this program crashes
     }
     thread::scope(|scope| {
         let workers: Vec<_> = (0..8).map(|_| scope.spawn(|| work_until_empty(&file))).collect();
@@ -107,18 +108,18 @@ enum End {
 
 fn send(to: &str, tries: i16) -> End {
     if !to.contains('@') {
-        return End::Reject("that is no address".to_owned()); // put aside at once
+        return End::Reject("invalid address".to_owned()); // dead-lettered without a retry
     }
-    mail_server(to, tries).map_or_else(End::Fail, |()| End::Accept) // an error has the mail tried again
+    mail_server(to, tries).map_or_else(End::Fail, |()| End::Accept) // an error causes a retry
 }
 
 static SENT: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// Stands for one.
+/// A stand-in for a real mail server.
 fn mail_server(to: &str, attempt: i16) -> Result<(), String> {
     match to {
         "bob@busy" if attempt == 1 => return Err("the server is busy".to_owned()),
-        "carl@gone" => return Err("nobody answers".to_owned()),
+        "carl@gone" => return Err("the server does not respond".to_owned()),
         _ => SENT.lock().unwrap().insert(to.to_owned()),
     };
     Ok(())

@@ -1,15 +1,15 @@
-//! Events that come out of an application's database exactly when its rows do: the outbox.
+//! The transactional outbox pattern: an event is published if and only if its database transaction commits.
 //!
 //! ```text
 //! cargo run --manifest-path examples/outbox/Cargo.toml
 //! ```
 //!
-//! An application that writes to its database and to a topic can fail between the two. Instead, the shop writes the order
-//! and its event in one transaction of the database, and a relay moves the events to the topic. It may fail between sending
-//! an event and deleting it, and then sends it again: whoever consumes the topic has to know the events that it has handled
-//! by their ids.
+//! An application that writes to its database and to a topic can fail between the two. Instead, the shop writes the
+//! order and its event in one database transaction, and a relay moves the events to the topic. The relay can fail
+//! between sending an event and deleting it, and then sends it again. So consumers of the topic must deduplicate events
+//! by id.
 //!
-//! Here the relay ends at that place once, and yet each order is shipped once.
+//! In this example the relay stops at that point once, and each order is still shipped only once.
 
 mod relay;
 mod shop;
@@ -41,7 +41,7 @@ fn main() -> Result<()> {
     ITEMS[..3].iter().try_for_each(|item| shop.order(item))?;
     say(&format!("relayed {} events", relay.run()?))?;
     ITEMS[3..].iter().try_for_each(|item| shop.order(item))?;
-    say(&format!("relayed {} events, and ended before it had deleted them", relay.send()?.len()))?;
+    say(&format!("relayed {} events, and stopped before deleting them", relay.send()?.len()))?;
     drop(relay);
     broker.close()?;
 
@@ -56,7 +56,7 @@ fn main() -> Result<()> {
     say(&format!("the topic has {sent} events, and the warehouse has shipped {}", shipped.join(", ")))?;
     drop((relay, warehouse));
     broker.close()?;
-    if sent != 7 || shipped != ITEMS { Err("that is not what was ordered".into()) } else { Ok(()) }
+    if sent != 7 || shipped != ITEMS { Err("the shipments do not match the orders".into()) } else { Ok(()) }
 }
 
 fn say(what: &str) -> io::Result<()> {

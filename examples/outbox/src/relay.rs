@@ -1,4 +1,5 @@
-//! What moves the events from the database to the topic. There is one at a time; it can be in a process of its own.
+//! The relay, which moves events from the database to the topic. Only one may run at a time. It can run in its own
+//! process.
 
 use std::path::Path;
 
@@ -12,7 +13,7 @@ pub(crate) struct Relay {
     producer: Producer,
 }
 
-/// An event as the outbox has it. Those of equal keys keep their order.
+/// A row of the outbox table. Events with the same key keep their order.
 struct Event {
     id: i64,
     key: String,
@@ -24,10 +25,11 @@ impl Relay {
         Ok(Relay { database: Connection::open(database)?, producer: broker.producer(ProducerConfig::new())? })
     }
 
-    /// Moves some events, the oldest first, and returns how many. An application calls it again and again.
+    /// Moves a batch of events, oldest first, and returns their number. An application calls it in a loop.
     pub(crate) fn run(&mut self) -> Result<usize> {
         let sent = self.send()?;
-        // One by one: where several write at a time, an event with a smaller id can have come meanwhile.
+        // Delete by id, not by range. With concurrent writers, an event with a smaller id may have been committed in
+        // the meantime.
         let transaction = self.database.transaction()?;
         for id in &sent {
             transaction.execute("DELETE FROM outbox WHERE id = ?1", [id])?;
@@ -36,9 +38,9 @@ impl Relay {
         Ok(sent.len())
     }
 
-    /// Sends events and returns the ids of those that are safe in the topic.
+    /// Sends events, and returns the ids of those that were acknowledged.
     ///
-    /// Each waits for the one before it: if one fails, none that is younger has overtaken it when it is sent again.
+    /// It waits for each event before sending the next, so that a newer event never overtakes one that failed.
     pub(crate) fn send(&self) -> Result<Vec<i64>> {
         let mut sent = Vec::new();
         for event in self.oldest()? {
@@ -47,7 +49,7 @@ impl Relay {
             match self.producer.send(record).and_then(|ack| ack.wait()) {
                 Ok(_) => sent.push(event.id),
                 Err(error) if sent.is_empty() => return Err(error.into()),
-                Err(_) => break, // the next call meets it first
+                Err(_) => break, // the next call retries this event first
             }
         }
         Ok(sent)

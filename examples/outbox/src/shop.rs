@@ -1,4 +1,4 @@
-//! The application: it knows its database and nothing of topics.
+//! The application, which uses only its database and knows nothing about topics.
 
 use std::path::Path;
 
@@ -6,7 +6,8 @@ use rusqlite::Connection;
 
 use crate::Result;
 
-/// `AUTOINCREMENT` keeps ids from being given again after events were deleted: consumers would take the new ones for old.
+/// `AUTOINCREMENT` prevents the reuse of ids after events are deleted. Consumers would mistake reused ids for
+/// duplicates.
 const TABLES: &str = "
     CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT NOT NULL);
     CREATE TABLE outbox (id INTEGER PRIMARY KEY AUTOINCREMENT, key TEXT NOT NULL, value TEXT NOT NULL);
@@ -21,7 +22,7 @@ impl Shop {
         Ok(Shop(database))
     }
 
-    /// Takes an order. Its row and its event are both there afterwards, or neither.
+    /// Stores an order and its event atomically.
     pub(crate) fn order(&mut self, item: &str) -> Result<()> {
         let transaction = self.0.transaction()?;
         transaction.execute("INSERT INTO orders (item) VALUES (?1)", [item])?;

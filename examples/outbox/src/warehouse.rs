@@ -1,4 +1,4 @@
-//! A consumer of the events: it ships what was ordered, each order once.
+//! A consumer of the events, which ships each order exactly once.
 
 use std::path::Path;
 use std::time::Duration;
@@ -28,15 +28,16 @@ impl Warehouse {
         Ok(Warehouse { database, consumer })
     }
 
-    /// Handles events that have come. False if there were none.
+    /// Polls once and handles the events. Returns `false` if there were none.
     pub(crate) fn handle(&mut self) -> Result<bool> {
         let events = self.consumer.poll(Duration::from_millis(100))?;
         events.iter().try_for_each(|event| self.ship(&event))?;
-        self.consumer.commit_sync()?; // a crash before it has events come again, which their ids tell as well
+        self.consumer.commit_sync()?; // events redelivered after a crash are also deduplicated by id
         Ok(!events.is_empty())
     }
 
-    /// Ships an order, unless that is done: that it is, and the shipment, are one transaction.
+    /// Ships an order unless its event was already handled. The event id and the shipment are stored in one
+    /// transaction.
     fn ship(&mut self, record: &ConsumerRecord<'_>) -> Result<()> {
         let id = record.headers().get("event-id").and_then(|id| id.value()).ok_or("an event has no id")?;
         let id: i64 = str::from_utf8(id)?.parse()?;

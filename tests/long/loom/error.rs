@@ -1,4 +1,4 @@
-//! What the included files take from the crate's errors.
+//! A stand-in for the crate's `error` module, with only what the included files need.
 
 #[derive(Debug)]
 pub(crate) struct Error;

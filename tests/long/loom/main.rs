@@ -1,39 +1,40 @@
-//! The small parts that work without a lock, in every interleaving of a few threads: how far a segment can be read, and
-//! those who wait for it.
+//! Model checks of the small concurrent components, in every interleaving of a few threads: a segment's readable end,
+//! the waiters for it, and the producer's buffer pool and writer handoff.
 //!
-//! The files of the crate are included here as they are; `sync` stands in for the crate's and gives loom's atomics and
-//! locks. Each scenario has controls: with a fence, an order or a second look left out, loom has to find what goes wrong.
+//! The crate's source files are included unchanged. `sync` replaces the crate's module of that name with loom's atomics
+//! and locks. Each scenario has negative controls, in which loom must find the bug when a fence, a memory ordering or a
+//! recheck is removed.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once and say where")]
+#![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
 
-#[expect(dead_code, reason = "what the writer uses and no scenario does")]
+mod buffer_pool;
+#[expect(dead_code, reason = "the scenarios use only part of the included file")]
 #[path = "../../../src/segment/end.rs"]
 mod end;
 mod error;
-mod hand_over;
-#[expect(dead_code, reason = "what the producer uses and no scenario does")]
+#[expect(dead_code, reason = "the scenarios use only part of the included file")]
 #[path = "../../../src/producer/local/memory.rs"]
 mod memory;
-mod memory_waits;
-mod parts;
-mod published;
+mod multi_partition;
 mod record;
 mod sync;
 mod types;
+mod visible_end;
 mod wait;
-#[expect(dead_code, reason = "what the broker uses and no scenario does")]
+#[expect(dead_code, reason = "the scenarios use only part of the included file")]
 #[path = "../../../src/wait/waiters.rs"]
 mod waiters;
 mod waiting;
+mod writer_handoff;
 
 use sync::Flaw;
 
-/// Runs `scenario` in every interleaving with at most three switches that no thread asked for.
+/// Runs `scenario` in every interleaving with at most three preemptions.
 fn explore(scenario: fn()) {
     explore_with(Flaw::Nothing, scenario);
 }
 
-/// As [`explore`], with primitives that do less than they say.
+/// Like [`explore`], with the synchronization primitives weakened by `flaw`.
 fn explore_with(flaw: Flaw, scenario: fn()) {
     sync::set_flaw(flaw);
     let mut builder = loom::model::Builder::new();

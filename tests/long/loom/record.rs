@@ -1,6 +1,6 @@
-//! What the included files take from the crate's records.
+//! A stand-in for the crate's `record` module, with only what the included files need.
 
-/// A builder that has as much memory as it was told to have.
+/// A builder that only tracks its capacity.
 #[derive(Debug)]
 pub(crate) struct BatchBuilder(usize);
 

@@ -1,25 +1,25 @@
-//! The names of the crate's `sync`, made of loom's primitives, and flaws to build into them.
+//! A replacement for the crate's `sync` module, built on loom's primitives, with flaws that can be switched on.
 
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
 use std::time::Instant;
 
-// Not what is looked at here; and the drops of loom's panic while a deadlock is reported.
+// Use the standard `Arc`. It is not under test, and loom's panics on drop while a deadlock is being reported.
 pub(crate) use std::sync::Arc;
 pub(crate) use std::sync::atomic::Ordering;
 
-/// What the primitives leave out.
+/// A deliberate weakening of the primitives, for negative controls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
     Nothing,
     /// Fences do nothing.
     NoFence,
-    /// Every order is relaxed.
+    /// Every memory ordering is `Relaxed`.
     Relaxed,
 }
 
 thread_local! {
-    /// Loom runs all threads of a scenario on the one that asked for it.
+    /// A thread-local is enough, because loom runs all threads of a scenario on the calling OS thread.
     static FLAW: Cell<Flaw> = const { Cell::new(Flaw::Nothing) };
 }
 
@@ -102,7 +102,7 @@ impl AtomicBool {
 #[derive(Debug)]
 pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
 
-/// Without the guard only while a [`Condvar`] has it.
+/// A mutex guard. The inner guard is `None` only while a [`Condvar`] is waiting with it.
 pub(crate) struct MutexGuard<'a, T>(Option<loom::sync::MutexGuard<'a, T>>);
 
 impl<T> Mutex<T> {
@@ -136,7 +136,7 @@ impl<T> DerefMut for MutexGuard<'_, T> {
 #[derive(Debug)]
 pub(crate) struct Condvar(loom::sync::Condvar);
 
-/// What a wait with a deadline says.
+/// The result of a wait with a deadline.
 pub(crate) struct WaitTimeoutResult;
 
 impl WaitTimeoutResult {
@@ -154,7 +154,7 @@ impl Condvar {
         guard.0 = guard.0.take().map(|held| self.0.wait(held).unwrap());
     }
 
-    /// There is no time here: every deadline has passed.
+    /// Times out immediately, because the model has no clock.
     pub(crate) fn wait_until<T>(&self, _: &mut MutexGuard<'_, T>, _: Instant) -> WaitTimeoutResult {
         WaitTimeoutResult
     }

@@ -1,4 +1,4 @@
-//! What the included files take from the crate's types.
+//! A stand-in for the crate's `types` module, with only what the included files need.
 
 pub(crate) type Offset = i64;
 pub(crate) type FilePos = u32;

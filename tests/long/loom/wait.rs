@@ -1,3 +1,3 @@
-//! What the included files take from the crate's `wait` module.
+//! A stand-in for the crate's `wait` module, with only what the included files need.
 
 pub(crate) use crate::waiters::Waiter;

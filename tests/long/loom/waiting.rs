@@ -1,4 +1,4 @@
-//! One who waits, and one who moves an end: no wake-up is lost. One that is lost is a deadlock, which loom finds.
+//! Waiters racing with threads that advance a partition's end. A lost wake-up is a deadlock, which loom detects.
 
 use std::sync::atomic::AtomicUsize;
 use std::task::{Wake, Waker};
@@ -10,7 +10,7 @@ use crate::sync::{Arc, AtomicI64, Flaw, Ordering};
 use crate::waiters::{Waiter, Waiters};
 use crate::{explore, explore_with};
 
-/// A partition, as far as those who wait know it.
+/// The parts of a partition that waiters use.
 pub(crate) struct Partition {
     pub(crate) end: AtomicI64,
     pub(crate) closed: AtomicI64,
@@ -22,7 +22,7 @@ impl Partition {
         Arc::new(Partition { end: AtomicI64::new(0), closed: AtomicI64::new(0), waiters: Waiters::default() })
     }
 
-    /// As `Partition::wake_waiters` after an append: the end is loaded again.
+    /// Advances the end and wakes waiters. Like the real partition after an append, it reloads the end before waking.
     pub(crate) fn move_to(&self, end: i64) {
         self.end.fetch_max(end, Ordering::Release);
         if !Waiters::are_idle([&self.waiters, &self.waiters]) {
@@ -43,7 +43,7 @@ impl Partition {
         self.closed.load(Ordering::Acquire) == 1
     }
 
-    /// Check, register, check again, wait.
+    /// Blocks until the end reaches `target`: checks, registers, checks again, and waits.
     fn wait_for(&self, target: i64, waiter: &Arc<Waiter>) {
         while self.end() < target {
             self.waiters.add(target, waiter);
@@ -71,7 +71,7 @@ impl Task {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "there is no time in a model, but a deadline has to be something")]
+#[expect(clippy::disallowed_methods, reason = "the model has no clock, so any deadline will do")]
 pub(crate) fn is_woken(waiter: &Waiter) -> bool {
     waiter.wait_until(Some(Instant::now()))
 }
@@ -86,7 +86,7 @@ fn one_waits_one_moves() {
 }
 
 #[test]
-fn no_wake_up_is_lost() {
+fn waiter_is_woken_when_end_advances() {
     explore(one_waits_one_moves);
 }
 
@@ -112,9 +112,9 @@ fn control_without_the_second_check_a_wake_up_is_lost() {
     });
 }
 
-/// The end moves in two steps; each of two who wait is woken at its own.
+/// The end advances in two steps, and two waiters wait for different targets.
 #[test]
-fn each_is_woken_at_its_target() {
+fn each_waiter_is_woken_at_its_own_target() {
     explore(|| {
         let partition = Partition::new();
         let (mover, far) = (Arc::clone(&partition), Arc::clone(&partition));
@@ -126,9 +126,9 @@ fn each_is_woken_at_its_target() {
     });
 }
 
-/// Two who move: the one that comes last with the smaller number takes nothing back.
+/// Two threads advance the end. The smaller value must not undo the larger one if it comes last.
 #[test]
-fn two_may_move_the_end() {
+fn waiter_is_woken_when_two_threads_advance_the_end() {
     explore(|| {
         let partition = Partition::new();
         let movers = [1, 2].map(|end| {
@@ -140,7 +140,7 @@ fn two_may_move_the_end() {
     });
 }
 
-/// A task asks, is told to come back, and is woken, or was told already.
+/// Polls a waiter once. The task must either be ready or be woken later.
 fn poll_once(check_again: bool) {
     let partition = Partition::new();
     let mover = Arc::clone(&partition);
@@ -153,25 +153,25 @@ fn poll_once(check_again: bool) {
 }
 
 #[test]
-fn a_task_that_was_told_to_wait_is_woken() {
+fn pending_task_is_woken() {
     explore(|| poll_once(true));
 }
 
 #[test]
 #[should_panic(expected = "never polled again")]
-fn control_a_task_that_does_not_check_again() {
+fn control_task_without_recheck_is_never_woken() {
     explore(|| poll_once(false));
 }
 
 #[test]
 #[should_panic(expected = "never polled again")]
-fn control_a_task_without_fences() {
+fn control_task_without_fences_is_never_woken() {
     explore_with(Flaw::NoFence, || poll_once(true));
 }
 
-/// A task that comes with another waker is woken by that one.
+/// A task that is polled with a new waker must be woken through that one.
 #[test]
-fn the_last_waker_is_woken() {
+fn most_recent_waker_is_woken() {
     explore(|| {
         let waiter = Arc::new(Waiter::default());
         let waking = Arc::clone(&waiter);
@@ -183,9 +183,9 @@ fn the_last_waker_is_woken() {
     });
 }
 
-/// Who gives up while the end moves is out of the list, and leaves the one who stays where it can be found.
+/// A waiter that unregisters while the end advances must not make the remaining waiter miss its wake-up.
 #[test]
-fn who_gives_up_takes_nobody_along() {
+fn unregistering_waiter_does_not_lose_other_wake_ups() {
     explore(|| {
         let partition = Partition::new();
         let (mover, other) = (Arc::clone(&partition), Arc::clone(&partition));
@@ -202,9 +202,9 @@ fn who_gives_up_takes_nobody_along() {
     });
 }
 
-/// A waiter that is used again may be woken once too often, by a wake-up that was under way, and never too little.
+/// A reused waiter may get a spurious wake-up from its earlier registration, but must never miss one.
 #[test]
-fn a_waiter_that_is_used_again_misses_nothing() {
+fn reused_waiter_misses_no_wake_up() {
     explore(|| {
         let partition = Partition::new();
         let mover = Arc::clone(&partition);
@@ -217,7 +217,7 @@ fn a_waiter_that_is_used_again_misses_nothing() {
     });
 }
 
-/// Registers for everything, looks whether the partition is closed before and, if asked to, after, and waits.
+/// Waits for the partition to close. It checks before registering and, if `check_again` is set, afterwards too.
 fn wait_for_close(check_again: bool) {
     let partition = Partition::new();
     let closer = Arc::clone(&partition);
@@ -233,19 +233,19 @@ fn wait_for_close(check_again: bool) {
 }
 
 #[test]
-fn who_waits_while_it_is_closed_is_told() {
+fn close_wakes_concurrent_waiter() {
     explore(|| wait_for_close(true));
 }
 
 #[test]
 #[should_panic(expected = "deadlock")]
-fn control_who_does_not_look_again_misses_the_close() {
+fn control_waiter_without_recheck_misses_close() {
     explore(|| wait_for_close(false));
 }
 
-/// An interruption ends the wait that is under way or the next, and is told once.
+/// An interruption ends the current wait or the next one, and is reported exactly once.
 #[test]
-fn an_interruption_is_not_lost() {
+fn interruption_is_delivered_exactly_once() {
     explore(|| {
         let waiter = Arc::new(Waiter::default());
         let interrupting = Arc::clone(&waiter);

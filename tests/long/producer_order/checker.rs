@@ -1,11 +1,12 @@
-//! What was sent, what was said about it, and what is in the logs: whether these agree.
+//! Checks that the logs agree with the records that were sent and with their acknowledgements.
 
 use std::collections::HashMap;
 use std::fmt;
 
 use thalweg::{Acks, Error, ErrorKind, FetchOptions, Partition};
 
-/// A record: who sent it, where to, and the how-many-eth of that thread to that partition it is.
+/// Identifies a record by its sending thread, its partition, and its sequence number among that thread's records for
+/// that partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Mark {
     pub(crate) thread: usize,
@@ -13,16 +14,16 @@ pub(crate) struct Mark {
     pub(crate) number: usize,
 }
 
-/// What its acknowledgement said.
+/// What a record's acknowledgement reported.
 #[derive(Clone, Debug)]
 pub(crate) enum Said {
-    /// It is at this offset.
+    /// The record is at this offset.
     At(i64),
-    /// Nothing was promised, which is what `acks=0` promises.
+    /// No offset was reported, because `acks=0`.
     Nothing,
-    /// It failed, and is not in the log.
+    /// The record failed with this error, and must not be in the log.
     Absent(String),
-    /// It failed, and may be in the log; or nothing was said before the end.
+    /// The record may or may not be in the log: its error is ambiguous, or it had no result before the kill.
     Perhaps,
 }
 
@@ -34,7 +35,7 @@ pub(crate) struct Sent {
 }
 
 impl Mark {
-    /// A value that says what it is, with `padding` bytes more.
+    /// Returns a record value that encodes this id, followed by `padding` bytes.
     pub(crate) fn value(&self, padding: usize) -> Vec<u8> {
         let mut value = format!("{self} ").into_bytes();
         value.resize(value.len() + padding, b'.');
@@ -66,7 +67,7 @@ impl Said {
     }
 }
 
-/// Whether an error leaves open what became of its record: see [`thalweg::Ack::wait`].
+/// Returns whether the record may be in the log despite this error. See [`thalweg::Ack::wait`].
 fn may_be_there(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::Storage { .. } | ErrorKind::Io { .. } => true,
@@ -75,7 +76,7 @@ fn may_be_there(error: &Error) -> bool {
     }
 }
 
-/// The records of a partition that can be seen, by offset.
+/// Reads the ids of all visible records of a partition, in offset order.
 pub(crate) fn read(partition: &Partition) -> Result<Vec<Mark>, String> {
     let mut marks = Vec::new();
     let end = partition.high_watermark().map_err(|error| error.to_string())?;
@@ -88,7 +89,7 @@ pub(crate) fn read(partition: &Partition) -> Result<Vec<Mark>, String> {
         }
         for record in records.iter() {
             if record.offset() != marks.len() as i64 {
-                return Err(format!("record {} is where {} should be", record.offset(), marks.len()));
+                return Err(format!("found offset {}, expected {}", record.offset(), marks.len()));
             }
             let value = record.value().unwrap_or_default();
             let mark = Mark::parse(value).ok_or_else(|| format!("{:?} was never sent", value.escape_ascii()))?;
@@ -98,9 +99,9 @@ pub(crate) fn read(partition: &Partition) -> Result<Vec<Mark>, String> {
     Ok(marks)
 }
 
-/// Whether `logs`, by partition, are what was sent and said: every thread's records of a partition in its order, none
-/// twice, those that were acknowledged where that was said, and none that failed. What was acknowledged has to be there,
-/// but for what comes behind the end of a log that may be shorter.
+/// Checks `logs`, one per partition, against the sent records. Each thread's records must be in order, without
+/// duplicates. Acknowledged records must be at their reported offsets, and failed ones must be absent. With
+/// `may_be_shorter`, acknowledged records past the end of a log may be missing.
 pub(crate) fn check(sent: &[Sent], logs: &[Vec<Mark>], may_be_shorter: bool) -> Result<(), String> {
     let mut offsets = HashMap::new();
     let mut last = HashMap::new();
@@ -110,11 +111,11 @@ pub(crate) fn check(sent: &[Sent], logs: &[Vec<Mark>], may_be_shorter: bool) -> 
                 return Err(format!("{mark} is in partition {partition}"));
             }
             if let Some(first) = offsets.insert(*mark, offset) {
-                return Err(format!("{mark} is there twice, at {first} and {offset}"));
+                return Err(format!("{mark} is stored twice, at {first} and {offset}"));
             }
             if let Some(before) = last.insert((mark.thread, partition), *mark).filter(|last| mark.number <= last.number)
             {
-                return Err(format!("{mark} at {offset} comes behind {before}"));
+                return Err(format!("{mark} at {offset} comes after {before}"));
             }
         }
     }
@@ -133,15 +134,15 @@ pub(crate) fn check(sent: &[Sent], logs: &[Vec<Mark>], may_be_shorter: bool) -> 
     offsets.keys().next().map_or(Ok(()), |mark| Err(format!("{mark} was never sent")))
 }
 
-/// Whether the callbacks of every thread and partition came in the order of sending, each once.
+/// Checks that the callbacks of each thread and partition ran exactly once, in send order.
 pub(crate) fn check_callbacks(called: &[Mark], expected: usize) -> Result<(), String> {
     let mut next = HashMap::new();
     for mark in called {
         let next = next.entry((mark.thread, mark.partition)).or_insert(0);
         if mark.number != *next {
-            return Err(format!("the callback of {mark} came where that of {next} was due"));
+            return Err(format!("the callback of {mark} ran when that of record {next} was expected"));
         }
         *next += 1;
     }
-    if called.len() == expected { Ok(()) } else { Err(format!("{} callbacks were called of {expected}", called.len())) }
+    if called.len() == expected { Ok(()) } else { Err(format!("{} of {expected} callbacks ran", called.len())) }
 }

@@ -1,8 +1,8 @@
-//! What the checker has to notice.
+//! Negative controls: faults that the checker must detect.
 
 use crate::checker::{Mark, Said, Sent, check, check_callbacks};
 
-/// Two threads that send six records each to two partitions, and what came of them: all is well.
+/// Returns a correct history in which two threads each send six records to two partitions.
 fn fine() -> (Vec<Sent>, Vec<Vec<Mark>>) {
     let (mut sent, mut logs) = (Vec::new(), vec![Vec::new(), Vec::new()]);
     for number in 0..3 {
@@ -16,7 +16,7 @@ fn fine() -> (Vec<Sent>, Vec<Vec<Mark>>) {
     (sent, logs)
 }
 
-/// What is wrong with it after `change`.
+/// Applies `change` to the correct history, and returns the checker's error.
 fn wrong(change: impl FnOnce(&mut Vec<Sent>, &mut Vec<Vec<Mark>>)) -> String {
     let (mut sent, mut logs) = fine();
     change(&mut sent, &mut logs);
@@ -24,26 +24,26 @@ fn wrong(change: impl FnOnce(&mut Vec<Sent>, &mut Vec<Vec<Mark>>)) -> String {
 }
 
 #[test]
-fn nothing_is_wrong_with_what_is_fine() {
+fn checker_accepts_correct_history() {
     let (sent, logs) = fine();
     check(&sent, &logs, false).unwrap();
 }
 
 #[test]
-fn control_a_swap_is_noticed_also_without_acknowledgements() {
+fn control_reordering_is_detected_even_without_acknowledgements() {
     let swapped = wrong(|_, logs| logs[0].swap(0, 2));
-    assert!(swapped.contains("comes behind"), "{swapped}");
+    assert!(swapped.contains("comes after"), "{swapped}");
     let swapped = wrong(|sent, logs| {
         sent.iter_mut().for_each(|sent| sent.said = Said::Nothing);
         logs[0].swap(2, 4);
     });
-    assert!(swapped.contains("comes behind"), "{swapped}");
-    let swapped = wrong(|_, logs| logs[0].swap(0, 1)); // of two threads
+    assert!(swapped.contains("comes after"), "{swapped}");
+    let swapped = wrong(|_, logs| logs[0].swap(0, 1)); // records of different threads
     assert!(swapped.contains("was acknowledged at"), "{swapped}");
 }
 
 #[test]
-fn control_a_loss_is_noticed_in_the_middle_and_at_the_end() {
+fn control_lost_record_is_detected_in_the_middle_and_at_the_end() {
     for at in [1, 5] {
         let lost = wrong(|_, logs| _ = logs[1].remove(at));
         assert!(lost.contains("was acknowledged at"), "{lost}");
@@ -51,7 +51,7 @@ fn control_a_loss_is_noticed_in_the_middle_and_at_the_end() {
 }
 
 #[test]
-fn a_log_that_may_be_shorter_is_and_has_no_gaps() {
+fn checker_allows_truncated_log_but_not_gaps() {
     let (sent, mut logs) = fine();
     logs[1].truncate(4);
     check(&sent, &logs, true).unwrap();
@@ -61,7 +61,7 @@ fn a_log_that_may_be_shorter_is_and_has_no_gaps() {
 }
 
 #[test]
-fn control_a_duplicate_is_noticed() {
+fn control_duplicate_record_is_detected() {
     for said in [None, Some(Said::Nothing), Some(Said::Perhaps)] {
         let twice = wrong(|sent, logs| {
             if let Some(said) = said {
@@ -70,12 +70,12 @@ fn control_a_duplicate_is_noticed() {
             let last = logs[1][5];
             logs[1].push(last);
         });
-        assert!(twice.contains("is there twice"), "{twice}");
+        assert!(twice.contains("is stored twice"), "{twice}");
     }
 }
 
 #[test]
-fn control_what_failed_and_what_was_never_sent_is_noticed() {
+fn control_failed_unsent_and_misplaced_records_are_detected() {
     let failed = wrong(|sent, _| sent[3].said = Said::Absent("no".to_owned()));
     assert!(failed.contains("and failed: no"), "{failed}");
     let foreign = wrong(|_, logs| logs[0].push(Mark { thread: 7, partition: 0, number: 0 }));
@@ -85,7 +85,7 @@ fn control_what_failed_and_what_was_never_sent_is_noticed() {
 }
 
 #[test]
-fn control_callbacks_out_of_order_missing_or_called_twice_are_noticed() {
+fn control_reordered_missing_and_repeated_callbacks_are_detected() {
     let calls: Vec<_> = fine().1.concat();
     check_callbacks(&calls, calls.len()).unwrap();
     let mut swapped = calls.clone();

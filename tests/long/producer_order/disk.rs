@@ -1,4 +1,4 @@
-//! What the broker's threads do on the simulated disk, and what befalls it.
+//! Fault injection on the simulated disk, and the broker's background work.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -18,16 +18,12 @@ const EMFILE: i32 = 24;
 const ENOSPC: i32 = 28;
 const EDQUOT: i32 = 122;
 
-/// Errors that pass.
+/// The transient errors to inject.
 const ERRNOS: [i32; 8] = [ENOSPC, ENOSPC, ENOSPC, EINTR, EAGAIN, ENOMEM, EMFILE, EDQUOT];
 
-/// A moment of the broker's life, again and again until `is_over`. While `is_failing`, the disk fails.
-pub(crate) fn live(
-    (disk, broker): (&SimulatedDisk, &Broker),
-    plan: &Plan,
-    is_failing: &AtomicBool,
-    is_over: &AtomicBool,
-) {
+/// Advances the clock and runs the broker's background tasks until `is_over` is set. Injects disk faults while
+/// `is_failing` is set.
+pub(crate) fn live(disk: &SimulatedDisk, broker: &Broker, plan: &Plan, is_failing: &AtomicBool, is_over: &AtomicBool) {
     let mut random = Random(plan.seed ^ 0xd15c);
     let mut full_for = 0;
     while !is_over.load(Ordering::Acquire) {
@@ -43,7 +39,7 @@ pub(crate) fn live(
             disk.set_capacity(Some(0));
             full_for = 1 + random.below(20);
         } else if random.percent(15) {
-            disk.heal(); // or what nobody has met yet would fail every attempt from here on
+            disk.heal(); // otherwise untriggered faults would pile up and fail every retry
         } else if random.percent(20) {
             disk.fail(fault(&mut random, plan));
         }

@@ -1,19 +1,21 @@
-//! Eight threads send through one producer while the disk fails: what one thread sends to one partition is in the log once and
-//! in its order, where the acknowledgements say, and what failed is not.
+//! Eight threads send through one producer while the disk fails. Each thread's records must be in each partition
+//! exactly once, in send order and at their acknowledged offsets. Failed records must be absent.
 //!
 //! | variable | default | |
 //! |---|---|---|
 //! | `THALWEG_STRESS_ROUNDS` | 60 | rounds, a few of them on the real disk |
-//! | `THALWEG_STRESS_SEED` | 0 | the first of their seeds |
+//! | `THALWEG_STRESS_SEED` | 0 | the seed of the first round |
 //!
-//! A round draws its configuration from a seed: `acks`, `linger.ms`, `batch.size`, `buffer.memory`, compression, the number of
-//! partitions and how durable they are. While the threads send, a thread does the broker's work on the simulated disk, and
-//! has writes fail, or be done in part, or the disk be full for a while. In the end the disk is in order again and everything
-//! is settled; or the process is killed in the midst of it. The logs are checked before that, and after opening again.
-//! The threads themselves are the system's: a seed repeats the kind of a round, not its moments.
+//! Each round derives its configuration from a seed: `acks`, `linger.ms`, `batch.size`, `buffer.memory`, compression,
+//! the number of partitions and their durability. While the threads send, another thread runs the broker's background
+//! work, and injects failed writes, short writes and periods with a full disk. Finally, either the disk recovers and
+//! all records complete, or the process is killed midway. The logs are checked before reopening (unless killed) and
+//! after.
+//!
+//! The OS schedules the threads, so a seed reproduces a round's configuration but not its interleaving.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once and say where")]
-#![expect(clippy::print_stdout, reason = "the numbers are the result")]
+#![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
+#![expect(clippy::print_stdout, reason = "the test prints its statistics")]
 
 mod checker;
 mod controls;
@@ -31,13 +33,13 @@ use std::time::Duration;
 use plan::Plan;
 use round::Tally;
 
-/// Number of rounds.
+/// The environment variable for the number of rounds.
 const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
 
-/// The seed of the first round.
+/// The environment variable for the seed of the first round.
 const SEED: &str = "THALWEG_STRESS_SEED";
 
-/// A round takes some hundredths of a second.
+/// The time after which a round counts as hung. A round normally takes tens of milliseconds.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn run(rounds: u64, plan: impl Fn(u64) -> Plan) -> Tally {
@@ -54,13 +56,13 @@ fn run(rounds: u64, plan: impl Fn(u64) -> Plan) -> Tally {
     tally
 }
 
-/// Ends the process, with a name for it, if `round` does not come to its end.
+/// Runs `round`, and aborts the process with the message `what` if it hangs.
 fn watched<T>(what: &str, round: impl FnOnce() -> T) -> T {
     let (ended, has_ended) = channel::<()>();
     thread::scope(|scope| {
         scope.spawn(move || {
             if has_ended.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
-                let _ = writeln!(std::io::stderr(), "hangs: {what}");
+                let _ = writeln!(std::io::stderr(), "the round hangs: {what}");
                 std::process::abort();
             }
         });
@@ -75,14 +77,14 @@ fn rounds() -> u64 {
 }
 
 #[test]
-fn each_thread_finds_its_records_in_its_order_on_a_failing_disk() {
+fn per_thread_send_order_is_preserved_on_failing_disk() {
     let tally = run(rounds(), Plan::failing);
-    // Otherwise nothing was shown.
+    // Make sure that the rounds exercised every case.
     assert!(0 < tally.acknowledged && 0 < tally.failed && 0 < tally.retries && 0 < tally.kills, "{tally:?}");
 }
 
 #[test]
-fn each_thread_finds_its_records_in_its_order_on_the_real_disk() {
+fn per_thread_send_order_is_preserved_on_real_disk() {
     let tally = run(rounds().div_ceil(6), Plan::real);
     assert!(0 < tally.acknowledged && tally.failed == 0, "{tally:?}");
 }

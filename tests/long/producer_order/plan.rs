@@ -1,4 +1,4 @@
-//! What a seed makes of a round.
+//! The configuration that a seed generates for a round.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use thalweg::{Acks, Compression, Durability, ProducerConfig, TopicConfig};
 
 use crate::random::Random;
 
-/// One round.
+/// The configuration of one round.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
-    /// Records of each thread.
+    /// The number of records that each thread sends.
     pub(crate) records: usize,
     pub(crate) partitions: i32,
     pub(crate) acks: Acks,
@@ -21,9 +21,9 @@ pub(crate) struct Plan {
     idempotence: bool,
     durability: Durability,
     pub(crate) disk: Disk,
-    /// Whether the device breaks: syncs fail, too, and a partition takes nothing more then.
+    /// Whether permanent faults are injected too, such as failed syncs, after which a partition rejects appends.
     pub(crate) breaks: bool,
-    /// Whether the process ends in the midst of it.
+    /// Whether the process is killed while the threads are sending.
     pub(crate) is_killed: bool,
 }
 
@@ -34,7 +34,7 @@ pub(crate) enum Disk {
 }
 
 impl Plan {
-    /// A round on a disk that fails.
+    /// Returns the plan for a round on the simulated, failing disk.
     pub(crate) fn failing(seed: u64) -> Self {
         let mut random = Random(seed);
         Plan {
@@ -54,7 +54,7 @@ impl Plan {
         }
     }
 
-    /// A round with the broker's own threads and clock.
+    /// Returns the plan for a round on the real disk, with the broker's own threads and clock.
     pub(crate) fn real(seed: u64) -> Self {
         let plan = Plan::failing(!seed);
         let (disk, records) = (Disk::Real, 300);
@@ -72,11 +72,12 @@ impl Plan {
             .retry_backoff_max(Duration::from_millis(100))
             .max_block(Duration::from_millis(i64::MAX as u64))
             .delivery_timeout(Duration::from_millis(i32::MAX as u64));
-        // `acks` that are fewer switch it off unless it is asked for, and are refused if it is.
+        // Do not enable idempotence explicitly. With `acks` below `all`, the default turns itself off, but an explicit
+        // setting is rejected.
         if self.idempotence { config } else { config.enable_idempotence(false) }
     }
 
-    /// Whether an acknowledgement promises more than that the process may end: that the device has it.
+    /// Returns whether acknowledged records are guaranteed to be synced.
     pub(crate) fn promises_syncs(&self) -> bool {
         self.acks == Acks::All && self.durability == Durability::Fsync
     }

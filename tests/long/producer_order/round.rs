@@ -1,4 +1,4 @@
-//! One round.
+//! Runs and checks one round.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -17,35 +17,35 @@ use crate::random::Random;
 
 const THREADS: usize = 8;
 
-/// What came to pass in all rounds.
+/// Statistics over all rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) rounds: usize,
     pub(crate) kills: usize,
     pub(crate) acknowledged: usize,
     pub(crate) failed: usize,
-    /// Of those that failed, or of which nothing was known at the end.
+    /// Failed records that may or may not be in the log.
     pub(crate) perhaps: usize,
     pub(crate) callbacks: usize,
     pub(crate) retries: u64,
 }
 
-/// What the threads share.
+/// The state that the sending threads of a round share.
 struct Game<'a> {
     plan: &'a Plan,
     producer: Producer,
     /// Records sent so far.
     sent: AtomicUsize,
     is_killed: AtomicBool,
-    /// Callbacks in their order, by partition.
+    /// The records whose callbacks have run, in the order in which they ran.
     called: Arc<Mutex<Vec<Mark>>>,
 }
 
-/// What a thread knows of a record.
+/// How a thread obtains the result of a record.
 enum Known {
     Outcome(Result<i64, Error>),
     Ack(Ack),
-    /// What its callback is told.
+    /// The slot into which the record's callback stores the result.
     Callback(Arc<Mutex<Option<Result<i64, Error>>>>),
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn run(plan: &Plan, tally: &mut Tally) -> Result<(), String> {
     let (is_failing, is_over) = (AtomicBool::new(true), AtomicBool::new(false));
     let known = thread::scope(|scope| {
         if plan.disk == Disk::Simulated {
-            scope.spawn(|| live((&disk, &broker), plan, &is_failing, &is_over));
+            scope.spawn(|| live(&disk, &broker, plan, &is_failing, &is_over));
         }
         let game = &game;
         let senders: Vec<_> = (0..THREADS).map(|thread| scope.spawn(move || game.send(thread))).collect();
@@ -80,7 +80,7 @@ pub(crate) fn run(plan: &Plan, tally: &mut Tally) -> Result<(), String> {
             {
                 disk.kill();
                 game.is_killed.store(true, Ordering::Release);
-                // Those who wait for memory would go with the process.
+                // Release the senders that are blocked on buffer memory, which a real kill would have terminated.
                 let _ = game.producer.close_timeout(Duration::ZERO);
             }
             thread::yield_now();
@@ -107,7 +107,7 @@ pub(crate) fn run(plan: &Plan, tally: &mut Tally) -> Result<(), String> {
         check(&sent, &logs(&broker, plan)?, plan.acks != Acks::All)
             .map_err(|wrong| format!("before the kill: {wrong}"))?;
         if stats.buffer_available_bytes != stats.buffer_total_bytes {
-            return Err(format!("memory is missing: {stats:?}"));
+            return Err(format!("buffer memory was leaked: {stats:?}"));
         }
         let called = game.called.lock().unwrap();
         tally.callbacks += called.len();
@@ -123,9 +123,9 @@ pub(crate) fn run(plan: &Plan, tally: &mut Tally) -> Result<(), String> {
     disk.heal();
     disk.set_capacity(None);
     let broker = open();
-    // What a process has written its end does not take away, but a sync that failed may.
+    // A kill loses nothing that was written, but a failed sync may.
     let may_be_shorter = plan.breaks && !plan.promises_syncs();
-    check(&sent, &logs(&broker, plan)?, may_be_shorter).map_err(|wrong| format!("after opening again: {wrong}"))
+    check(&sent, &logs(&broker, plan)?, may_be_shorter).map_err(|wrong| format!("after reopening: {wrong}"))
 }
 
 fn logs(broker: &Broker, plan: &Plan) -> Result<Vec<Vec<Mark>>, String> {
@@ -138,12 +138,12 @@ fn offset(outcome: thalweg::Result<RecordMetadata>) -> Result<i64, Error> {
 }
 
 impl Game<'_> {
-    /// One thread: sends its records, and waits for some.
+    /// Sends one thread's records, and waits for some of them.
     fn send(&self, thread: usize) -> Vec<(Mark, Known)> {
         let mut random = Random(self.plan.seed.wrapping_mul(31).wrapping_add(thread as u64));
         let mut numbers = vec![0; self.plan.partitions as usize];
         let mut known = Vec::new();
-        // Where callbacks are, all are callbacks: the order of those that are left out cannot be checked.
+        // A thread uses callbacks for all its records or for none, because the order check needs an unbroken sequence.
         let has_callbacks = thread.is_multiple_of(2);
         for _ in 0..self.plan.records {
             if self.is_killed.load(Ordering::Acquire) {
@@ -186,10 +186,10 @@ impl Game<'_> {
         }
     }
 
-    /// All is said that ever will be.
+    /// Collects the final result of every record, and checks the callbacks.
     fn settle(&self, known: Vec<(Mark, Known)>) -> Result<Vec<Sent>, String> {
         if !self.plan.is_killed {
-            let _ = self.producer.flush(); // the acknowledgements say it, too
+            let _ = self.producer.flush(); // the acknowledgements report any error too
         }
         let mut expected = 0;
         let mut sent = Vec::new();
@@ -202,7 +202,7 @@ impl Game<'_> {
                     expected += 1;
                     let told = told.lock().unwrap().take();
                     if told.is_none() && !self.plan.is_killed {
-                        return Err(format!("the callback of {mark} was not called, and all is flushed"));
+                        return Err(format!("the callback of {mark} had not run after the flush"));
                     }
                     told
                 }
@@ -219,7 +219,7 @@ impl Game<'_> {
         let is_all = !self.plan.is_killed;
         check_callbacks(&called, if is_all { expected } else { called.len() })?;
         if self.plan.acks == Acks::None && sent.iter().any(|sent| matches!(sent.said, Said::At(_))) {
-            return Err("without acknowledgements no offset is known".to_owned());
+            return Err("an offset was reported although acks=0".to_owned());
         }
         Ok(sent)
     }

@@ -1,4 +1,4 @@
-//! One who waits for what comes in two partitions together.
+//! A waiter that waits for a total amount of data across two partitions.
 
 use loom::thread;
 
@@ -7,17 +7,17 @@ use crate::waiters::Waiter;
 use crate::waiting::{Partition, is_woken};
 use crate::{explore, explore_with};
 
-/// How the check after the registration is done.
+/// How the recheck after registering is done.
 #[derive(Clone, Copy)]
 enum SecondCheck {
-    /// As fetches do it: what came meanwhile is counted as if it came now.
+    /// As in real fetches: data that arrived before the registration is counted toward the total.
     Counted,
-    /// What came meanwhile is only compared with what is missing.
+    /// Data that arrived before the registration is only compared with the total, not counted toward it.
     Compared,
     LeftOut,
 }
 
-/// Waits until both ends together have come to `missing`, both being 0 in the first look.
+/// Waits until the ends of both partitions add up to `missing`, assuming that both were 0 at the first check.
 fn wait_for_parts(partitions: &[Arc<Partition>; 2], missing: i64, check: SecondCheck, waiter: &Arc<Waiter>) {
     waiter.expect(missing);
     partitions.iter().for_each(|partition| partition.waiters.add_part(0, waiter));
@@ -47,32 +47,32 @@ fn one_moves_each(check: SecondCheck) {
 }
 
 #[test]
-fn what_comes_in_two_places_is_counted_together_and_wakes_once() {
+fn progress_in_two_partitions_is_summed_and_wakes_once() {
     explore(|| one_moves_each(SecondCheck::Counted));
 }
 
-/// What came before the registration is counted by nobody.
+/// If progress before the registration is not counted, the total is never reached.
 #[test]
 #[should_panic(expected = "deadlock")]
-fn control_what_came_before_has_to_be_counted() {
+fn control_uncounted_earlier_progress_deadlocks() {
     explore(|| one_moves_each(SecondCheck::Compared));
 }
 
 #[test]
 #[should_panic(expected = "deadlock")]
-fn control_the_second_check_is_needed() {
+fn control_multi_partition_wait_without_recheck_deadlocks() {
     explore(|| one_moves_each(SecondCheck::LeftOut));
 }
 
 #[test]
 #[should_panic]
-fn control_the_fences_are_needed() {
+fn control_multi_partition_wait_without_fences_fails() {
     explore_with(Flaw::NoFence, || one_moves_each(SecondCheck::Counted));
 }
 
-/// One partition moves in steps, and over the mark.
+/// One partition advances in two steps, which together reach the total.
 #[test]
-fn steps_of_one_partition_are_counted_once_each() {
+fn each_advance_of_one_partition_is_counted_once() {
     explore(|| {
         let partitions = [Partition::new(), Partition::new()];
         let mover = Arc::clone(&partitions[0]);
@@ -83,9 +83,9 @@ fn steps_of_one_partition_are_counted_once_each() {
     });
 }
 
-/// Who gives up is not counted for: what comes afterwards has nobody to wake, and the next wait begins anew.
+/// Progress after a cancelled wait must not be counted for it, and the next wait starts from zero.
 #[test]
-fn who_gives_up_and_waits_again_is_woken_for_the_second_wait() {
+fn waiter_is_woken_for_second_wait_after_cancelling_first() {
     explore(|| {
         let partitions = [Partition::new(), Partition::new()];
         let mover = Arc::clone(&partitions[0]);
@@ -94,7 +94,7 @@ fn who_gives_up_and_waits_again_is_woken_for_the_second_wait() {
         waiter.expect(1);
         partitions.iter().for_each(|partition| partition.waiters.add_part(0, &waiter));
         partitions.iter().for_each(|partition| partition.waiters.remove(&waiter));
-        let was_woken = is_woken(&waiter); // the first wait's, which may be under way still
+        let was_woken = is_woken(&waiter); // from the first wait, whose wake-up may still be in flight
         waiter.expect(2);
         partitions.iter().for_each(|partition| partition.waiters.add_part(0, &waiter));
         partitions.iter().for_each(|partition| partition.waiters.wake(partition.end()));

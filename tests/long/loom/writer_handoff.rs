@@ -1,6 +1,6 @@
-//! The line of a partition's complete batches: who completes one and finds the writer taken leaves it, and the holder looks
-//! again. A model of `PartitionQueue`'s `write_line`, `write` and of the callbacks' `run`, lock by lock: with the second look left
-//! out, something stays behind with nobody at it.
+//! A lock-by-lock model of how `PartitionQueue` hands closed batches to the current writer, and of how callbacks are
+//! handed to the thread that runs them. A thread that fails to get the lock leaves its work in the queue, and the
+//! holder rechecks after unlocking. The controls show that work is stranded without that recheck.
 
 use loom::thread;
 
@@ -9,7 +9,7 @@ use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 
 struct Queue {
     open: Mutex<Vec<usize>>,
-    /// What was written.
+    /// The batches that were written, in order.
     writer: Mutex<Vec<usize>>,
     crossing: Crossing,
 }
@@ -20,8 +20,8 @@ enum SecondLook {
     LeftOut,
 }
 
-/// A place where loom may have another thread go on that comes to one, too. It does so before operations on something that
-/// both change, and not between the releases of two locks, where a `try_lock` makes a difference.
+/// A shared atomic that gives loom a point at which to switch threads. Loom switches only before conflicting
+/// operations, and so would miss the interleavings between two unlocks that matter for `try_lock`.
 struct Crossing(AtomicUsize);
 
 impl Crossing {
@@ -44,7 +44,7 @@ impl Queue {
         !self.open.lock().is_empty()
     }
 
-    /// Takes a batch off the line with the writer's lock held, as `write_next`. Returns whether there was one.
+    /// Writes the oldest queued batch while the writer lock is held. Returns whether there was one.
     fn write_next(&self, written: &mut Vec<usize>) -> bool {
         let mut open = self.open.lock();
         let next = (!open.is_empty()).then(|| open.remove(0));
@@ -54,7 +54,7 @@ impl Queue {
         next.is_some()
     }
 
-    /// As `push` of a record that completes a batch.
+    /// Models a send that fills a batch.
     fn push(&self, batch: usize, look: SecondLook) {
         self.open.lock().push(batch);
         self.crossing.pass();
@@ -72,7 +72,7 @@ impl Queue {
         }
     }
 
-    /// As `write` of the thread that syncs.
+    /// Models the sync leader, which blocks on the writer lock and writes all batches.
     fn write(&self, look: SecondLook) {
         loop {
             let mut writer = self.writer.lock();
@@ -85,10 +85,10 @@ impl Queue {
     }
 
     fn check(&self, batches: usize) {
-        assert!(!self.has_next(), "a batch stays in the line");
+        assert!(!self.has_next(), "a batch is stranded in the queue");
         let written = self.writer.lock();
         assert_eq!(written.len(), batches);
-        // Those of one thread in its order: the second of a thread is its first and 10.
+        // Each thread's batches must be in order. A thread's second batch has the number of its first plus 10.
         let at = |batch| written.iter().position(|written| *written == batch);
         assert!((1..3).all(|first| at(first + 10).is_none_or(|second| at(first) < Some(second))), "out of order");
     }
@@ -104,13 +104,13 @@ fn two_push(look: SecondLook) {
 }
 
 #[test]
-fn no_batch_stays_in_the_line_of_two_who_push() {
+fn concurrent_senders_strand_no_batch() {
     explore(|| two_push(SecondLook::Taken));
 }
 
 #[test]
-#[should_panic(expected = "a batch stays in the line")]
-fn control_without_the_second_look_one_stays() {
+#[should_panic(expected = "a batch is stranded in the queue")]
+fn control_sender_without_recheck_strands_a_batch() {
     explore(|| two_push(SecondLook::LeftOut));
 }
 
@@ -124,13 +124,13 @@ fn one_pushes_one_syncs(look: SecondLook) {
 }
 
 #[test]
-fn no_batch_stays_in_the_line_behind_a_sync() {
+fn sender_racing_with_sync_strands_no_batch() {
     explore(|| one_pushes_one_syncs(SecondLook::Taken));
 }
 
 #[test]
-#[should_panic(expected = "a batch stays in the line")]
-fn control_without_the_second_look_of_the_sync_one_stays() {
+#[should_panic(expected = "a batch is stranded in the queue")]
+fn control_sync_without_recheck_strands_a_batch() {
     explore(|| one_pushes_one_syncs(SecondLook::LeftOut));
 }
 
@@ -142,7 +142,7 @@ struct Callbacks {
 }
 
 impl Callbacks {
-    /// Settles what a callback waits for, and runs those that are ready.
+    /// Marks a callback as ready, and runs the ready callbacks unless another thread is doing so.
     fn settle_and_run(&self, callback: usize, look: SecondLook) {
         self.ready.lock().push(callback);
         self.again.store(true, Ordering::SeqCst);
@@ -171,12 +171,12 @@ fn two_settle(look: SecondLook) {
 }
 
 #[test]
-fn no_callback_is_left_behind() {
+fn concurrent_completions_run_every_callback() {
     explore(|| two_settle(SecondLook::Taken));
 }
 
 #[test]
 #[should_panic(expected = "a callback is not run")]
-fn control_without_another_look_a_callback_is_left_behind() {
+fn control_without_recheck_a_callback_is_not_run() {
     explore(|| two_settle(SecondLook::LeftOut));
 }

@@ -1,7 +1,7 @@
-//! A writer that appends, makes an index entry, raises the written end and then the visible one, as `Segment::append` and
-//! `Segment::show` do; readers who load the visible end once and look below it.
+//! A model of how a segment publishes appends. The writer appends, adds an index entry, and raises the written end and
+//! then the visible end. Readers load the visible end once, and read below it.
 
-#![expect(unsafe_code, reason = "cells that loom watches are what is read without a lock")]
+#![expect(unsafe_code, reason = "loom's UnsafeCell models the data that is read without a lock")]
 
 use loom::cell::UnsafeCell;
 use loom::thread;
@@ -10,20 +10,20 @@ use crate::end::{AtomicEnd, End};
 use crate::sync::{Arc, Flaw};
 use crate::{explore, explore_with};
 
-/// Batches of two offsets and one byte each, in a segment whose first offset is this.
+/// The segment's base offset. Each batch has two offsets and one byte.
 const BASE: i64 = 100;
 const BATCHES: usize = 2;
 
 struct Segment {
     bytes: [UnsafeCell<u8>; BATCHES],
     index: [UnsafeCell<u32>; BATCHES],
-    /// The mapping's end, as bytes.
+    /// The readable end of the memory map.
     published: AtomicEnd,
     written: AtomicEnd,
     visible: AtomicEnd,
 }
 
-// SAFETY: that no cell is read while it is written is what loom checks.
+// SAFETY: loom checks that no cell is read while it is being written.
 unsafe impl Sync for Segment {}
 // SAFETY: as above.
 unsafe impl Send for Segment {}
@@ -45,7 +45,7 @@ impl Segment {
     }
 
     fn append(&self, batch: usize) {
-        // SAFETY: there is one writer, and nobody reads a batch that is not published.
+        // SAFETY: there is only one writer, and readers access only published batches.
         self.bytes[batch].with_mut(|byte| unsafe { *byte = 7 });
         self.published.raise(BASE, end(batch + 1));
         // SAFETY: as above.
@@ -57,7 +57,7 @@ impl Segment {
     fn read(&self, to: End) {
         let batches = to.file_pos as usize;
         assert_eq!(to, end(batches), "offset and position belong together");
-        assert!(to.file_pos <= self.published.load(BASE).file_pos, "what can be seen is in the map");
+        assert!(to.file_pos <= self.published.load(BASE).file_pos, "visible data must be in the map");
         for batch in 0..batches {
             // SAFETY: the batch is published.
             self.bytes[batch].with(|byte| assert_eq!(unsafe { *byte }, 7));
@@ -67,7 +67,7 @@ impl Segment {
     }
 }
 
-/// The writer shows each batch itself, as without syncs.
+/// The writer makes each batch visible itself, as in topics without syncs.
 fn one_writer() {
     let segment = Segment::new();
     let reader = Arc::clone(&segment);
@@ -75,9 +75,9 @@ fn one_writer() {
         let first = reader.visible.load(BASE);
         reader.read(first);
         let second = reader.visible.load(BASE);
-        assert!(first.file_pos <= second.file_pos, "ends do not go back");
+        assert!(first.file_pos <= second.file_pos, "the visible end must not decrease");
         reader.read(second);
-        assert!(second.file_pos <= reader.written.load(BASE).file_pos, "what can be seen is written");
+        assert!(second.file_pos <= reader.written.load(BASE).file_pos, "visible data must be written");
     });
     for batch in 0..BATCHES {
         segment.append(batch);
@@ -86,7 +86,8 @@ fn one_writer() {
     reader.join().unwrap();
 }
 
-/// Another thread shows what is written, as after a sync: the reader never met the writer.
+/// A third thread makes the written batches visible, as after a sync. The reader never synchronizes directly with the
+/// writer.
 fn shown_by_another() {
     let segment = Segment::new();
     let (reader, syncer) = (Arc::clone(&segment), Arc::clone(&segment));
@@ -99,7 +100,7 @@ fn shown_by_another() {
     syncer.join().unwrap();
 }
 
-/// Two that show do not take back what the other has shown.
+/// Two threads raise the visible end concurrently, and neither may lower it.
 fn shown_by_two() {
     let segment = Segment::new();
     let syncer = Arc::clone(&segment);
@@ -115,36 +116,36 @@ fn shown_by_two() {
 }
 
 #[test]
-fn what_a_reader_sees_is_there() {
+fn reader_sees_all_data_below_visible_end() {
     explore(one_writer);
 }
 
 #[test]
-fn what_another_thread_shows_is_there() {
+fn reader_sees_data_made_visible_by_another_thread() {
     explore(shown_by_another);
 }
 
 #[test]
-fn an_end_does_not_go_back() {
+fn visible_end_never_decreases() {
     explore(shown_by_two);
 }
 
 #[test]
 #[should_panic]
-fn control_without_release_and_acquire_bytes_are_missing() {
+fn control_relaxed_ordering_exposes_unwritten_bytes() {
     explore_with(Flaw::Relaxed, one_writer);
 }
 
 #[test]
 #[should_panic]
-fn control_the_order_holds_over_two_threads_only_with_release_and_acquire() {
+fn control_relaxed_ordering_breaks_publication_through_third_thread() {
     explore_with(Flaw::Relaxed, shown_by_another);
 }
 
 /// The end is raised before the index has its entry.
 #[test]
 #[should_panic]
-fn control_an_end_that_is_raised_too_early() {
+fn control_end_raised_before_append_is_detected() {
     explore(|| {
         let segment = Segment::new();
         let reader = Arc::clone(&segment);

@@ -1,4 +1,4 @@
-//! Those who wait for the memory of a producer: nobody waits for ever, no byte is lost, and who came first is served first.
+//! The producer's buffer pool: no sender waits forever, no bytes leak, and requests are served in FIFO order.
 
 use loom::thread;
 
@@ -6,18 +6,18 @@ use crate::explore;
 use crate::memory::{Memory, Share};
 use crate::sync::Arc;
 
-/// As `send` does it: takes what there is, or waits.
+/// Reserves memory as `send` does, blocking if there is too little.
 fn take(memory: &Memory, bytes: usize) -> Share {
     memory.try_take(bytes).unwrap_or_else(|| memory.wait(bytes).block(None, || false).unwrap())
 }
 
 fn is_whole(memory: &Memory) {
-    assert_eq!(memory.available(), memory.limit(), "bytes are lost");
-    assert!(!memory.is_short(), "somebody is said to wait");
+    assert_eq!(memory.available(), memory.limit(), "bytes were leaked");
+    assert!(!memory.is_short(), "the pool still counts a waiter");
 }
 
 #[test]
-fn what_is_given_back_is_had_by_those_who_wait() {
+fn released_memory_is_granted_to_waiters() {
     explore(|| {
         let memory = Arc::new(Memory::new(2));
         let others = [1, 2].map(|bytes| {
@@ -30,10 +30,10 @@ fn what_is_given_back_is_had_by_those_who_wait() {
     });
 }
 
-/// A share that is dropped and not given back is missing for ever: a close did that to who was served meanwhile.
+/// A reservation that is dropped instead of released is leaked for good, and the scenarios must detect that.
 #[test]
-#[should_panic(expected = "bytes are lost")]
-fn control_a_share_that_is_dropped_is_missed() {
+#[should_panic(expected = "bytes were leaked")]
+fn control_dropped_reservation_is_detected_as_leak() {
     explore(|| {
         let memory = Arc::new(Memory::new(2));
         let other = Arc::clone(&memory);
@@ -44,8 +44,9 @@ fn control_a_share_that_is_dropped_is_missed() {
     });
 }
 
-/// Who gives up, whether served at that moment or not, leaves its bytes, and its place, to those behind. These are looked
-/// at and not waited for: a deadlock is no panic of a test whose destructors lock.
+/// Cancels a request, which must pass its bytes and its position on to the next one, even if it was granted
+/// concurrently. The next request is polled instead of awaited, because a deadlock does not become a clean panic when
+/// destructors take locks.
 fn one_gives_up(forget: bool) {
     let memory = Arc::new(Memory::new(2));
     let held = memory.try_take(1).unwrap();
@@ -60,25 +61,25 @@ fn one_gives_up(forget: bool) {
     giver.join().unwrap();
     let served = behind.take();
     drop(behind);
-    assert!(served.is_some(), "nobody serves who is behind");
+    assert!(served.is_some(), "the next request was not granted");
     memory.give_back(served.unwrap());
     is_whole(&memory);
 }
 
 #[test]
-fn who_gives_up_leaves_its_place_and_its_bytes() {
+fn cancelled_request_unblocks_the_next_and_leaks_nothing() {
     explore(|| one_gives_up(false));
 }
 
 #[test]
-#[should_panic(expected = "nobody serves who is behind")]
-fn control_who_does_not_give_up_its_place_keeps_the_others_waiting() {
+#[should_panic(expected = "the next request was not granted")]
+fn control_leaked_request_blocks_the_next() {
     explore(|| one_gives_up(true));
 }
 
-/// A large request is not passed over by a small one that comes later.
+/// A later, small request must not overtake a large one.
 #[test]
-fn who_came_first_is_served_first() {
+fn memory_requests_are_granted_in_fifo_order() {
     explore(|| {
         let memory = Arc::new(Memory::new(2));
         let held = [memory.try_take(1).unwrap(), memory.try_take(1).unwrap()];
@@ -87,7 +88,7 @@ fn who_came_first_is_served_first() {
             let memory = Arc::clone(&memory);
             thread::spawn(move || memory.give_back(held))
         });
-        assert!(memory.try_take(1).is_none(), "those who wait are passed over");
+        assert!(memory.try_take(1).is_none(), "a new request overtook the waiting ones");
         givers.into_iter().for_each(|giver| giver.join().unwrap());
         assert!(small.take().is_none(), "the small one is served before the large one");
         memory.give_back(large.take().unwrap());
