@@ -4,7 +4,7 @@
 //!
 //! | page | question |
 //! |---|---|
-//! | [Concepts](self::concepts) | What are topics, partitions, segments and groups? |
+//! | [Concepts](self::concepts) | What are topics, partitions, segments and groups? [Which call do I want?](self::concepts#which-call-do-i-want) |
 //! | [Producing](self::producer) | How do I send records? |
 //! | [Consuming](self::consumer) | How do I read records? |
 //! | [Delivery guarantees](self::delivery) | How do I commit, and what is delivered twice? |
@@ -76,7 +76,7 @@ pages! {
     command,
     /// When compaction runs, what it costs, and how it can fail.
     compaction,
-    /// Topics, partitions, segments, offsets and groups.
+    /// Topics, partitions, segments, offsets and groups, and which call to use for sending and reading.
     concepts,
     /// How to subscribe, poll, seek and stop.
     consumer,

@@ -23,7 +23,7 @@ fn second_run_consumes_only_its_own_records() {
 
     let second = bench.run_ok::<&str>(&[]);
     assert!(second.contains("after a clean close"), "{second}");
-    assert!(second.contains("was there\n"), "{second}");
+    assert!(second.contains("already existed\n"), "{second}");
     assert_eq!(Summary::of(&second), Summary::complete(BUNDLED, 400));
     bench.assert_log_is(&[BUNDLED, BUNDLED]);
     assert!(bench.log(TOPIC).iter().all(|partition| !partition.is_empty()), "the sample leaves a partition empty");
@@ -149,7 +149,7 @@ fn existing_directory_and_topic_are_reused() {
     broker.create_topic("lines", 2, TopicConfig::new()).unwrap();
     broker.close().unwrap();
     let stdout = bench.run_ok(&["--topic", "lines"]);
-    assert!(stdout.contains("lines, 2 partitions, was there\n"), "{stdout}");
+    assert!(stdout.contains("lines, 2 partitions, already existed\n"), "{stdout}");
     assert_eq!(bench.log("lines").iter().map(Vec::len).sum::<usize>(), 200);
 }
 
@@ -187,14 +187,14 @@ fn invalid_topic_names_are_rejected() {
 fn partition_count_is_validated_and_never_changed() {
     let bench = Bench::new();
     for refused in ["0", "-1", "10001", "2147483647"] {
-        assert_complains(&bench.run(&["--partitions", refused]), 1, &[refused, "number of partitions"]);
+        assert_complains(&bench.run(&["--partitions", refused]), 1, &[refused, "partition count"]);
     }
     for not_a_number in ["", "four", "4.0", "2147483648"] {
         assert_complains(&bench.run(&["--partitions", not_a_number]), 2, &["--partitions", not_a_number]);
     }
     assert!(bench.run_ok(&["--partitions", "1"]).contains(", 1 partition, created"));
     let kept = bench.run_ok(&["--partitions", "7"]);
-    assert!(kept.contains(", 1 partition, was there; not changed to 7"), "{kept}");
+    assert!(kept.contains(", 1 partition, already existed; not changed to 7"), "{kept}");
     assert_complains(&bench.run(&["--partitions", "0"]), 1, &["invalid partition count 0"]);
     bench.assert_log_is(&[BUNDLED, BUNDLED]);
 }

@@ -132,7 +132,7 @@ fn commit_of_lost_partitions_is_rejected() {
     assert_eq!(polled(&mut consumer), 1);
     broker.remove_group_members("g", None).unwrap();
     assert_eq!(polled(&mut consumer), 1, "the consumer should have rejoined");
-    let lost = "group g rejected the offset commit: the partitions are lost, and others may have them";
+    let lost = "group g rejected the offset commit: the partitions were lost, and may already belong to other members";
     assert_eq!(std::mem::take(&mut *told.lock().unwrap()), [lost; 2]);
     assert_eq!(committed(broker, &[tp(0)]), [None]);
     consumer.close().unwrap();
@@ -154,7 +154,7 @@ fn commit_failed_message_states_its_cause() {
     polled(&mut stuck);
     let mut outsider = broker.consumer(config()).unwrap();
     outsider.assign(&[tp(0)]).unwrap();
-    assert!(why(&mut outsider).contains("assigns its partitions itself"));
+    assert!(why(&mut outsider).contains("assigns its partitions manually"));
     simulated.pass(61 * SECOND);
     assert!(why(&mut stuck).contains("max.poll.interval.ms"));
     polled(&mut stuck);
