@@ -1,6 +1,6 @@
 //! Asynchronous commits with safe retries, for loops that commit rarely, where losing a commit is expensive.
 //!
-//! `AsyncCommitter` avoids two mistakes that are common in hand-written retries:
+//! `AsyncCommitter` avoids two mistakes that are common in custom retry code:
 //!
 //! - Retrying an old commit can undo a newer one. Comparing with the last *successful* commit does not help, because a
 //!   newer one may be in flight. What matters is the last commit that was *sent*.

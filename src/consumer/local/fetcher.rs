@@ -95,7 +95,7 @@ impl Fetcher {
         Ok(bytes)
     }
 
-    /// Takes up to `max.poll.records` records out of the buffers, emptying one before going on to the next. A partition whose
+    /// Takes up to `max.poll.records` records out of the buffers, emptying one before starting the next. A partition whose
     /// buffer was emptied goes to the end of the fetch order.
     ///
     /// Follows Kafka's `FetchCollector.collectFetch`.
