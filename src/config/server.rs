@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::keys::{
-    self, I32_MAX, Key, Value, accepts, holds, invalid, is_count, is_int_millis, is_some_millis, settings,
+    self, I32_MAX, SettingKey, SettingValue, accepts, invalid, is_count, is_int_millis, is_some_millis, satisfies,
+    settings,
 };
 use super::topic::config::in_whole_millis;
 use super::topic::settings::TopicConfig;
@@ -222,7 +223,7 @@ impl ServerConfig {
             if let Some(name) = name.strip_prefix(OF_TOPICS) {
                 of_topics.push((name, text));
             } else if !keys::read_one(SERVER_KEYS, &mut config, name, text)? {
-                let near = keys::nearest(SERVER_KEYS.iter().map(|key| (key.name, key.instead)), name);
+                let near = keys::nearest(SERVER_KEYS.iter().map(|key| (key.name, key.typo_hint)), name);
                 return Err(invalid(
                     name,
                     text,
@@ -351,7 +352,7 @@ pub enum ClientAuth {
     Required,
 }
 
-impl Value for ClientAuth {
+impl SettingValue for ClientAuth {
     fn to_text(&self) -> Option<String> {
         Some(format!("{self:?}").to_ascii_lowercase())
     }
@@ -362,7 +363,7 @@ impl Value for ClientAuth {
     }
 }
 
-impl Value for PathBuf {
+impl SettingValue for PathBuf {
     fn to_text(&self) -> Option<String> {
         Some(self.display().to_string())
     }

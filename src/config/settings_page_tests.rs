@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::broker::settings::BROKER_KEYS;
 use super::consumer::settings::CONSUMER_KEYS;
-use super::keys::Key;
+use super::keys::SettingKey;
 use super::producer::settings::PRODUCER_KEYS;
 use super::server::{SERVER_KEYS, ServerConfig};
 use super::share::settings::SHARE_CONSUMER_KEYS;
@@ -101,12 +101,12 @@ fn page() -> String {
     page + FOOT
 }
 
-fn add<C>(page: &mut String, title: &str, config: &str, keys: &[Key<C>], defaults: &C, notes: &[(&str, Note)]) {
+fn add<C>(page: &mut String, title: &str, config: &str, keys: &[SettingKey<C>], defaults: &C, notes: &[(&str, Note)]) {
     for (name, _) in notes {
         assert!(keys.iter().any(|key| key.name == *name), "{title}: there is no key {name}");
     }
     write!(page, "\n## {title}\n\n{config}\n\n| key | default | values |\n|---|---|---|\n").unwrap();
-    for Key { name, get, range, .. } in keys {
+    for SettingKey { name, get, range, .. } in keys {
         let note = notes.iter().find(|(key, _)| key == name).map(|(_, note)| note);
         let default = match (get(defaults).filter(|default| !default.is_empty()), note) {
             (Some(default), _) => format!("`{default}`"),

@@ -1,4 +1,4 @@
-//! What an administrator sees of a group.
+//! The public descriptions of groups, their members and their offsets.
 
 use std::fmt;
 
@@ -7,39 +7,40 @@ use super::modern::ConsumerGroupState;
 use crate::client::OffsetAndMetadata;
 use crate::types::{Offset, TopicPartition};
 
-/// A group in a list: see [`Broker::groups`](crate::Broker::groups).
+/// A group's entry in the result of [`Broker::groups`](crate::Broker::groups).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupListing {
-    /// Its id.
+    /// The group id.
     pub group: String,
-    /// What its members are: `consumer` for consumers; empty if there never was one, only offsets.
+    /// The protocol type of the members: `consumer` for consumers, or empty if the group has only ever had offsets.
     pub protocol_type: String,
-    /// What it is doing.
+    /// The state of the group.
     pub state: GroupState,
 }
 
-/// What a group is doing, with Kafka's names.
+/// The state of a group, with Kafka's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum GroupState {
-    /// Nobody is in it.
+    /// The group has no members.
     Empty,
-    /// It waits for its members to join.
+    /// The group is waiting for its members to join.
     PreparingRebalance,
-    /// It waits for its leader to share out the partitions.
+    /// The group is waiting for its leader to assign the partitions.
     CompletingRebalance,
-    /// Its coordinator has to share out the partitions anew. Only with
-    /// [`GroupProtocol::Consumer`](crate::GroupProtocol::Consumer), as the next one.
+    /// The coordinator must compute a new target assignment. Only with
+    /// [`GroupProtocol::Consumer`](crate::GroupProtocol::Consumer).
     Assigning,
-    /// Partitions are on their way from member to member.
+    /// Members are moving to their target assignment. Only with
+    /// [`GroupProtocol::Consumer`](crate::GroupProtocol::Consumer).
     Reconciling,
     /// Every member has its partitions.
     Stable,
-    /// It is about to go.
+    /// The group is being deleted, or the broker is closing.
     Dead,
-    /// Nobody can tell but the process that has the directory open: of share groups in a
-    /// [`ReadOnlyBroker`](crate::ReadOnlyBroker).
+    /// Only the process that has the directory open knows the state. A [`ReadOnlyBroker`](crate::ReadOnlyBroker)
+    /// reports this for share groups.
     Unknown,
 }
 
@@ -66,26 +67,26 @@ impl From<ConsumerGroupState> for GroupState {
     }
 }
 
-/// Kafka's name of the state.
+/// Formats the state with Kafka's name.
 impl fmt::Display for GroupState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
 }
 
-/// A group as it was when it was asked for: see [`Broker::group`](crate::Broker::group).
+/// A snapshot of a group, as returned by [`Broker::group`](crate::Broker::group).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupDescription {
-    /// Its id, what its members are, and what it is doing.
+    /// The group's id, protocol type and state.
     pub listing: GroupListing,
-    /// How often it has shared out partitions, or had a reason to.
+    /// The generation id, or with the consumer protocol the group epoch. It grows with each rebalance.
     pub generation: i32,
-    /// The assignor that its members agreed on, or that of the coordinator.
+    /// The assignor that the members agreed on, or with the consumer protocol the coordinator's assignor.
     pub assignor: Option<String>,
-    /// By member id.
+    /// The members, sorted by member id.
     pub members: Vec<MemberDescription>,
-    /// What it has committed, and partitions that members have without having committed anything, sorted.
+    /// The group's offsets, sorted by partition. Includes partitions that are assigned but have no commit.
     pub offsets: Vec<GroupOffset>,
 }
 
@@ -93,44 +94,44 @@ pub struct GroupDescription {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberDescription {
-    /// The id that the group knows it by.
+    /// The member id.
     pub member_id: String,
     /// `group.instance.id`.
     pub instance_id: Option<String>,
     /// `client.id`.
     pub client_id: String,
-    /// Where it runs; `embedded` in this process.
+    /// The host of the member, or `embedded` if it is in the broker's process.
     pub client_host: String,
-    /// The partitions that it was given, sorted, with those that it is giving up.
+    /// The member's partitions, sorted. Includes partitions that it is still revoking.
     pub assignment: Vec<TopicPartition>,
 }
 
-/// How far a group has come in a partition.
+/// A group's progress in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupOffset {
     /// The partition.
     pub partition: TopicPartition,
-    /// What was committed last.
+    /// The latest committed offset, if any.
     pub committed: Option<OffsetAndMetadata>,
-    /// The first offset that can be read; `None` if the partition is not there or not open.
+    /// The log start offset. `None` if the partition does not exist or is offline.
     pub start: Option<Offset>,
-    /// End (exclusive) of what can be read; `None` if the partition is not there or not open.
+    /// The offset after the last readable record. `None` if the partition does not exist or is offline.
     pub end: Option<Offset>,
-    /// Number of offsets that were deleted, by retention or by request, before the group had committed them, since the broker was
-    /// opened.
+    /// The number of offsets that were deleted, by retention or on request, before the group had committed them.
+    /// Counted since the broker was opened.
     pub deleted_unread: u64,
 }
 
 impl GroupOffset {
-    /// Number of offsets between what was committed and the end: the records that are still to be read, and holes that
-    /// compaction has left. What was deleted does not count. `None` where nothing is committed.
+    /// Returns the number of offsets from the committed offset to the end. This includes gaps left by compaction, but
+    /// not deleted records at the start of the log. `None` if there is no committed offset.
     pub fn lag(&self) -> Option<i64> {
         Some((self.end? - self.committed.as_ref()?.offset().max(self.start?)).max(0))
     }
 }
 
-/// As Kafka's tool for groups prints it: a line for each partition.
+/// Formats the group with one line for each partition, like Kafka's consumer group tool.
 impl fmt::Display for GroupDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let GroupListing { group, state, .. } = &self.listing;

@@ -1,6 +1,6 @@
-//! What members ask of their group, and what it answers.
+//! The requests that members send to a group, and its responses and errors.
 //!
-//! Members in this process and members that are connected by other means ask the same.
+//! In-process members and remote members use the same types.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,20 +10,20 @@ use super::record::TopicIdPartition;
 use crate::error::Error;
 use crate::types::Timestamp;
 
-/// Somebody who asked, and gets the answer now or later.
+/// Identifies a classic join or sync request, whose response may be deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct CallId(pub(crate) u64);
 
-/// The time of an event.
+/// The time of an event, on both clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Now {
-    /// For deadlines.
+    /// The monotonic time, for deadlines.
     pub(crate) instant: Instant,
-    /// For what is recorded.
+    /// The wall-clock time, for records.
     pub(crate) timestamp: Timestamp,
 }
 
-/// Who speaks, and of which generation.
+/// The sender of a request: its member id, instance id, and generation or member epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct MemberIdentity {
     pub(crate) member_id: String,
@@ -32,16 +32,16 @@ pub(crate) struct MemberIdentity {
     pub(crate) generation: i32,
 }
 
-/// A member, new or known, takes part in the next generation.
+/// A `JoinGroup` request, by which a new or existing member joins the next generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JoinGroup {
     /// `None` for a new member.
     pub(crate) member_id: Option<String>,
-    /// The id that a new member gets: the group makes up none, so that it stays a function of what it is told.
+    /// The id to give a new member. The caller generates it, so that the state machine stays deterministic.
     pub(crate) fresh_id: String,
-    /// Whether a new member has to come again with its id before it is let in (KIP-394).
+    /// Whether a new member must repeat the request with its new id before it is admitted (KIP-394).
     pub(crate) requires_known_member_id: bool,
-    /// Whether it understands [`Joined::skip_assignment`] (KIP-814).
+    /// Whether the client supports [`Joined::skip_assignment`] (KIP-814).
     pub(crate) understands_skipping: bool,
     pub(crate) instance_id: Option<String>,
     pub(crate) client_id: String,
@@ -50,116 +50,119 @@ pub(crate) struct JoinGroup {
     pub(crate) rebalance_timeout: Duration,
     /// `consumer` for consumers.
     pub(crate) protocol_type: String,
-    /// Assignors, the preferred one first, each with what it is to know of this member.
+    /// The assignors that the member supports, in order of preference, each with its metadata.
     pub(crate) protocols: Vec<Protocol>,
 }
 
-/// An assignor that a member offers.
+/// An assignor that a member supports, with the member's metadata for it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Protocol {
     pub(crate) name: String,
-    /// Opaque to the group.
+    /// The member's input to the assignor. The coordinator does not interpret it.
     pub(crate) metadata: Vec<u8>,
 }
 
-/// The member is in the new generation.
+/// A successful `JoinGroup` response: the member is in the new generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Joined {
     pub(crate) member_id: String,
     pub(crate) generation: i32,
-    /// The assignor that all agreed on.
+    /// The assignor that the group chose.
     pub(crate) protocol: Option<String>,
-    /// Member id of who runs it.
+    /// The member id of the leader, which runs the assignor.
     pub(crate) leader: String,
-    /// Everybody, for the leader; empty for others.
+    /// All members if the recipient is the leader, and otherwise empty.
     pub(crate) members: Vec<JoinedMember>,
-    /// Whether the leader is to leave the assignment as it is.
+    /// Whether the leader must keep the current assignment instead of computing a new one (KIP-814).
     pub(crate) skip_assignment: bool,
 }
 
-/// A member, as its leader sees it.
+/// A member's entry in the leader's `JoinGroup` response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JoinedMember {
     pub(crate) member_id: String,
     pub(crate) instance_id: Option<String>,
-    /// What it said to the assignor.
+    /// The member's metadata for the chosen assignor.
     pub(crate) metadata: Vec<u8>,
 }
 
-/// A member asks for its assignment; the leader brings everybody's.
+/// A `SyncGroup` request, by which a member fetches its assignment. The leader's request carries the assignments of all
+/// members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SyncGroup {
     pub(crate) member: MemberIdentity,
-    /// `None`: not compared.
+    /// The expected protocol type. `None` skips the check.
     pub(crate) protocol_type: Option<String>,
-    /// `None`: not compared.
+    /// The expected assignor. `None` skips the check.
     pub(crate) protocol: Option<String>,
-    /// By member id; empty for others than the leader.
+    /// The assignment of each member, by member id. Empty unless the sender is the leader.
     pub(crate) assignments: Vec<(String, Vec<u8>)>,
 }
 
-/// A member that leaves, or is made to.
+/// A member that leaves its group, or that an administrator removes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LeavingMember {
-    /// `None`: whoever has the instance id, which is how an administrator removes a static member.
+    /// `None` selects the member by `instance_id` alone, which is how an administrator removes a static member.
     pub(crate) member_id: Option<String>,
     pub(crate) instance_id: Option<String>,
 }
 
-/// A member of a `consumer` group joins, or shows that it is alive and what it has. `None`: as it said last.
+/// A `ConsumerGroupHeartbeat` request (KIP-848), by which a member joins, stays alive and reports its partitions. A
+/// field that is `None` is unchanged since the previous heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ConsumerHeartbeat {
-    /// The member makes up its id itself (KIP-1082).
+    /// The member id, which the member generates itself (KIP-1082).
     pub(crate) member_id: String,
-    /// The epoch of the last answer; 0 to join, also again.
+    /// The epoch from the last response, or 0 to join or rejoin.
     pub(crate) member_epoch: i32,
     pub(crate) instance_id: Option<String>,
     pub(crate) rack_id: Option<String>,
-    /// The time that it may take to give up partitions.
+    /// How long the member may take to revoke partitions.
     pub(crate) rebalance_timeout: Option<Duration>,
-    /// The topics that it subscribes to by name.
+    /// The topics that the member subscribes to by name.
     pub(crate) topics: Option<Vec<String>>,
-    /// The pattern by which it subscribes to topics, too; an empty one stands for none.
+    /// The pattern that the member also subscribes to. An empty string means no pattern.
     pub(crate) pattern: Option<String>,
-    /// The assignor that it asks for.
+    /// The server-side assignor that the member requests.
     pub(crate) assignor: Option<String>,
-    /// The partitions that it has.
+    /// The partitions that the member currently owns.
     pub(crate) owned: Option<BTreeSet<TopicIdPartition>>,
     pub(crate) client_id: String,
     pub(crate) client_host: String,
 }
 
 impl ConsumerHeartbeat {
-    /// Whether it says all that there is to say, as after an answer that was lost.
+    /// Returns whether this is a full heartbeat, with the rebalance timeout, subscription and owned partitions. Clients
+    /// send one after a lost response.
     pub(crate) fn is_full(&self) -> bool {
         let has_subscription = self.topics.is_some() || self.pattern.is_some();
         self.rebalance_timeout.is_some() && has_subscription && self.owned.is_some()
     }
 }
 
-/// The answer to a [`ConsumerHeartbeat`].
+/// The response to a [`ConsumerHeartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HeartbeatAnswer {
-    /// What the member names in its next heartbeat, and in its commits.
+    /// The epoch that the member must use in its next heartbeat and in its commits.
     pub(crate) member_epoch: i32,
     /// The time until the next heartbeat.
     pub(crate) heartbeat_interval: Duration,
-    /// The partitions that the member may have from now on: it gives up the others first, then says so and takes the new
-    /// ones. `None`: as before.
+    /// The partitions that the member may own from now on, or `None` if they are unchanged. The member first revokes
+    /// all others, then reports that and starts on the new ones.
     pub(crate) assignment: Option<BTreeSet<TopicIdPartition>>,
 }
 
-/// What a call gets in the end.
+/// The response to a classic join or sync request.
 #[derive(Clone, Debug)]
 pub(crate) enum Answer {
-    /// To [`JoinGroup`].
+    /// The response to [`JoinGroup`].
     Joined(Result<Joined, Refusal>),
-    /// To [`SyncGroup`]: the member's assignment.
+    /// The response to [`SyncGroup`], with the member's assignment.
     Synced(Result<Vec<u8>, Refusal>),
 }
 
 impl Answer {
-    /// The refusal, if it is one.
+    /// Returns the error if the request failed.
     pub(crate) fn refusal(self) -> Option<Refusal> {
         match self {
             Answer::Joined(answer) => answer.err(),
@@ -167,7 +170,7 @@ impl Answer {
         }
     }
 
-    /// A refusal instead of this answer.
+    /// Returns a response to the same kind of request that fails with `error`.
     pub(super) fn refused(&self, refusal: Refusal) -> Self {
         match self {
             Answer::Joined(_) => Answer::Joined(Err(refusal)),
@@ -180,68 +183,77 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Refusal::UnknownMemberId => f.write_str("the group does not know the member"),
-            Refusal::IllegalGeneration => f.write_str("the member's generation is over"),
-            Refusal::RebalanceInProgress => f.write_str("the group is between two generations"),
-            Refusal::MemberIdRequired { member_id } => write!(f, "the member has to join as {member_id}"),
-            Refusal::FencedInstanceId => f.write_str("a newer member has the instance id"),
-            Refusal::UnreleasedInstanceId => f.write_str("another member has the instance id"),
+            Refusal::IllegalGeneration => f.write_str("the member's generation is not the group's current generation"),
+            Refusal::RebalanceInProgress => f.write_str("the group is rebalancing"),
+            Refusal::MemberIdRequired { member_id } => {
+                write!(f, "the member must rejoin with the member id {member_id}")
+            }
+            Refusal::FencedInstanceId => {
+                f.write_str("the member was fenced by a newer member with the same group.instance.id")
+            }
+            Refusal::UnreleasedInstanceId => f.write_str("another active member has the same group.instance.id"),
             Refusal::InconsistentGroupProtocol => f.write_str("the members have no assignor in common"),
-            Refusal::InvalidSessionTimeout => f.write_str("the session timeout lies outside of what is allowed"),
-            Refusal::GroupMaxSizeReached { limit } => write!(f, "the group has {limit} members, as many as it may"),
+            Refusal::InvalidSessionTimeout => f.write_str(
+                "session.timeout.ms is outside the range from group.min.session.timeout.ms to \
+             group.max.session.timeout.ms",
+            ),
+            Refusal::GroupMaxSizeReached { limit } => {
+                write!(f, "the group has reached its maximum size of {limit} members")
+            }
             Refusal::SubscriptionsTooLarge { len, limit } => write!(
                 f,
-                "with this member the group's subscriptions take {len} bytes, and {limit} can be recorded: subscribe to fewer \
-                 topics, or use group.protocol=consumer, which records each member by itself"
+                "with this member, the group's subscriptions take {len} bytes, but the limit is {limit}: \
+                 subscribe to fewer topics, or use group.protocol=consumer, which stores each member separately"
             ),
-            Refusal::CoordinatorNotAvailable => f.write_str("the group is about to go"),
-            Refusal::GroupIdNotFound => f.write_str("there is no such group"),
-            Refusal::StaleMemberEpoch => f.write_str("the member has not learnt of its present epoch"),
-            Refusal::FencedMemberEpoch => f.write_str("the member's epoch is over"),
-            Refusal::UnsupportedAssignor => f.write_str("there is no such assignor"),
+            Refusal::CoordinatorNotAvailable => f.write_str("the group coordinator is not available"),
+            Refusal::GroupIdNotFound => f.write_str("the group does not exist"),
+            Refusal::StaleMemberEpoch => f.write_str("the member epoch is stale: retry after the next heartbeat"),
+            Refusal::FencedMemberEpoch => f.write_str("the member epoch was fenced: the member must rejoin"),
+            Refusal::UnsupportedAssignor => f.write_str("the assignor is not in group.consumer.assignors"),
             Refusal::InvalidRequest { reason } => f.write_str(reason),
-            Refusal::InvalidRegularExpression { reason } => write!(f, "the pattern cannot be understood: {reason}"),
-            Refusal::Unwritten(error) => write!(f, "it could not be recorded: {error}"),
+            Refusal::InvalidRegularExpression { reason } => write!(f, "the subscription pattern is invalid: {reason}"),
+            Refusal::Unwritten(error) => write!(f, "cannot write the group's records: {error}"),
         }
     }
 }
 
-/// Why a group refuses something, with Kafka's names.
+/// The reason why a group rejects a request. Most variants have the names of Kafka's error codes.
 #[derive(Clone, Debug)]
 pub(crate) enum Refusal {
-    /// The group does not know the member.
+    /// The member id is not in the group.
     UnknownMemberId,
-    /// The generation is not the present one.
+    /// The request's generation is not the current one.
     IllegalGeneration,
-    /// The group is between two generations: join again.
+    /// The group is rebalancing, and the member must rejoin.
     RebalanceInProgress,
-    /// Come again with this id.
+    /// The new member must repeat its join with this id.
     MemberIdRequired { member_id: String },
-    /// A newer member has the instance id.
+    /// A newer member has taken over the instance id.
     FencedInstanceId,
-    /// The instance id belongs to a live member.
+    /// The instance id belongs to a member that has not left.
     UnreleasedInstanceId,
-    /// No assignor is known to all members, or the members are of another kind.
+    /// No assignor is supported by all members, or the group has another protocol or protocol type.
     InconsistentGroupProtocol,
-    /// A session timeout outside the bounds.
+    /// The session timeout is outside the broker's bounds.
     InvalidSessionTimeout,
-    /// The group has as many members as it may have.
+    /// The group has reached its maximum size.
     GroupMaxSizeReached { limit: usize },
-    /// The members subscribe to more than one record can say.
+    /// The members' subscriptions do not fit into one group metadata record.
     SubscriptionsTooLarge { len: usize, limit: usize },
-    /// The group is gone, or about to go.
+    /// The group is closed, or the coordinator cannot take the request at the moment.
     CoordinatorNotAvailable,
-    /// Nothing is known of the group.
+    /// The group does not exist, or is not of the requested type.
     GroupIdNotFound,
-    /// The member has to ask for the new epoch and try again.
+    /// The member must get its new epoch from a heartbeat and retry.
     StaleMemberEpoch,
-    /// The member's epoch is not the present one: join again.
+    /// The member's epoch is not the current one, and the member must rejoin.
     FencedMemberEpoch,
-    /// No such assignor on this side.
+    /// The coordinator does not have the requested assignor.
     UnsupportedAssignor,
-    /// A request that no client should send.
+    /// The request is malformed.
     InvalidRequest { reason: &'static str },
-    /// A pattern that cannot be understood.
+    /// The subscription pattern is not a valid regular expression.
     InvalidRegularExpression { reason: String },
-    /// What was to be recorded could not be.
+    /// The request's records were not written, because of this error.
     Unwritten(Error),
 }

@@ -1,4 +1,4 @@
-//! One group: who is in it, what it has committed, and when that is over.
+//! One group of any type: its membership, its committed offsets, and their expiry.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -17,35 +17,37 @@ use crate::client::OffsetAndMetadata;
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-/// What is known of a group. One of which nothing is known is not kept.
+/// The state of one group. The state machine drops a group that has neither offsets nor membership state.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) kind: Kind,
     pub(super) offsets: HashMap<TopicPartition, CommittedOffset>,
-    /// Since which version of the broker's topics it has subscribed to a topic or a pattern. Not recorded.
+    /// For each subscribed topic name or pattern, the topics version since which the group has subscribed to it. Held
+    /// in memory only.
     pub(super) subscribed: HashMap<Arc<str>, u64>,
-    /// Number of offsets that were deleted before they were read, since the open, where there are any.
+    /// For each partition, the number of offsets that were deleted before the group read them, since the broker was
+    /// opened. Has no zero entries.
     pub(super) deleted_unread: HashMap<TopicPartition, u64>,
-    /// As the machine's list of deadlines has it.
+    /// The group's current entry in the state machine's `deadlines` index.
     pub(super) deadline: Option<Instant>,
 }
 
-/// How the members of a group come to their partitions. A group changes its kind only while it has none.
+/// The type of a group, with its membership state. The type can change only while the group has no members.
 #[derive(Debug, Default)]
 pub(super) enum Kind {
-    /// It has no members, only the offsets of consumers that assign themselves partitions.
+    /// A group without members. It only holds the offsets of consumers with manually assigned partitions.
     #[default]
     Simple,
-    /// One of the members shares out.
+    /// The classic protocol: the group leader assigns the partitions.
     Classic(Box<ClassicGroup>),
-    /// The coordinator does (KIP-848).
+    /// The consumer protocol: the coordinator assigns the partitions (KIP-848).
     Modern(Box<ModernGroup>),
-    /// Its members share records, not partitions (KIP-932).
+    /// A share group, whose members share records instead of owning partitions (KIP-932).
     Share(Box<ShareGroup>),
 }
 
 impl Group {
-    /// The group as one of classic members, if it is or can become one.
+    /// Returns the classic group, converting a simple group first. Returns `None` for other types.
     pub(super) fn as_classic(&mut self, config: &Arc<ClassicConfig>) -> Option<&mut ClassicGroup> {
         if let Kind::Simple = self.kind {
             self.kind = Kind::Classic(Box::new(ClassicGroup::new(config)));
@@ -56,7 +58,7 @@ impl Group {
         }
     }
 
-    /// The group as one whose coordinator shares out, if it is or can become one.
+    /// Returns the KIP-848 group, converting a simple or unused classic group first. Returns `None` for other types.
     pub(super) fn as_modern(&mut self, name: &str, config: &Arc<ModernConfig>) -> Option<&mut ModernGroup> {
         let is_free = match &self.kind {
             Kind::Simple => true,
@@ -72,7 +74,7 @@ impl Group {
         }
     }
 
-    /// When there is something to do by the clock.
+    /// Returns when the group's timers must run next.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match &self.kind {
             Kind::Simple | Kind::Share(_) => None,
@@ -81,7 +83,7 @@ impl Group {
         }
     }
 
-    /// Whether somebody may commit these offsets. `member` is `None` for a consumer with assigned partitions.
+    /// Validates an offset commit. `member` is `None` for a consumer with manually assigned partitions.
     pub(super) fn check_commit(
         &mut self,
         member: Option<&MemberIdentity>,
@@ -105,7 +107,8 @@ impl Group {
         }
     }
 
-    /// Takes note of a commit; `None` forgets the one before. Returns whether there was one.
+    /// Stores a committed offset, or deletes it if `committed` is `None`. Returns whether the partition had an offset
+    /// before.
     pub(super) fn apply_commit(&mut self, partition: TopicPartition, committed: Option<CommittedOffset>) -> bool {
         match committed {
             Some(committed) => {
@@ -120,8 +123,8 @@ impl Group {
         .is_some()
     }
 
-    /// Takes note of records that are gone, and were not read as far as the group's consumers know. Returns how many of them it has
-    /// not committed either.
+    /// Counts deleted offsets that the group's consumers are not known to have read. Returns the number of them that
+    /// are also not committed, and adds it to `deleted_unread`.
     pub(super) fn note_deleted(&mut self, partition: &TopicPartition, deleted: &[Range<Offset>]) -> u64 {
         let committed = self.offsets.get(partition).map_or(0, |committed| committed.offset);
         let unread = deleted.iter().map(|deleted| len(deleted, committed)).sum();
@@ -131,18 +134,18 @@ impl Group {
         unread
     }
 
-    /// What was committed for a partition.
+    /// Returns the committed offset of a partition.
     pub(super) fn committed(&self, partition: &TopicPartition) -> Option<OffsetAndMetadata> {
         let committed = self.offsets.get(partition)?;
         let offset = OffsetAndMetadata::new(committed.offset).with_metadata(committed.metadata.as_str());
         let offset = offset.with_leader_epoch(committed.leader_epoch.unwrap_or(-1));
         Some(match committed.topic_id {
             Some(id) => offset.found_in(partition, Uuid::from_bytes(id)),
-            None => offset, // of a version that did not write it
+            None => offset, // written by a version that did not store topic ids
         })
     }
 
-    /// Whether there is nothing to keep.
+    /// Returns whether the group has neither offsets nor membership state, so that it can be dropped.
     pub(super) fn is_unknown(&self) -> bool {
         let is_unused = match &self.kind {
             Kind::Simple => true,
@@ -153,7 +156,7 @@ impl Group {
         is_unused && self.offsets.is_empty()
     }
 
-    /// Whether nobody is a member or about to become one.
+    /// Returns whether the group has no members and is not rebalancing.
     pub(super) fn is_empty(&self) -> bool {
         match &self.kind {
             Kind::Simple | Kind::Share(_) => true,
@@ -162,14 +165,16 @@ impl Group {
         }
     }
 
-    /// The records that forget what is over at `now`, in a fixed order, and with the last offset the group.
+    /// Returns tombstones for the offsets that have expired at `now`, sorted by partition. If the group is empty and no
+    /// offset remains, they are followed by the tombstones of the group itself.
     ///
-    /// Rule: Kafka's `OffsetExpirationConditionImpl`. The time counts from when the group became empty, whichever kind it
-    /// is: Kafka has the groups of KIP-848 count from the commit, and one that idled for longer loses its place when its last
-    /// member leaves. An offset that was committed after that counts from then on: Kafka forgets it with the others.
+    /// Follows Kafka's `OffsetExpirationConditionImpl`, with two differences. Retention counts from when the group
+    /// became empty, for both protocols. Kafka counts from the commit for KIP-848 groups, so a group that was idle for
+    /// longer loses its offsets when its last member leaves. And an offset that is committed to an empty group counts
+    /// from that commit, whereas Kafka expires it with the others.
     pub(super) fn over(&self, name: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
         if let Kind::Share(_) = self.kind {
-            return Vec::new(); // its backlog is work that is still to be done
+            return Vec::new(); // a share group never expires, because its backlog is unfinished work
         }
         let Some(in_use) = self.topics_in_use() else { return Vec::new() };
         let empty_since = match &self.kind {
@@ -193,8 +198,8 @@ impl Group {
         records.chain(members).collect()
     }
 
-    /// The topics whose offsets stay, however old they are; `None` if all do: the group is between two generations, or
-    /// nobody knows what its members read.
+    /// Returns the subscribed topics, whose offsets must not expire. `None` means that no offset may expire, because
+    /// the group is rebalancing or its subscriptions cannot be decoded.
     pub(super) fn topics_in_use(&self) -> Option<HashSet<String>> {
         let group = match &self.kind {
             Kind::Simple | Kind::Share(_) => return Some(HashSet::new()),
@@ -215,7 +220,7 @@ impl Group {
         }
     }
 
-    /// The records that forget who was in the group, if that is recorded.
+    /// Returns the tombstones for the group's membership records, if it has any.
     pub(super) fn membership_tombstones(&self, name: &str) -> Vec<CoordinatorRecord> {
         match &self.kind {
             Kind::Classic(group) if !group.is_unused() => {
@@ -228,17 +233,17 @@ impl Group {
     }
 }
 
-/// Number of offsets in a range that are not below `from`.
+/// Returns the number of offsets in `offsets` that are at or above `from`.
 pub(super) fn len(offsets: &Range<Offset>, from: Offset) -> u64 {
     u64::try_from(offsets.end - offsets.start.max(from)).unwrap_or(0)
 }
 
-/// Whether `time` after `begin` is over at `now`.
+/// Returns whether at least `time` has passed between `start` and `now`.
 fn is_past(begin: Timestamp, time: Duration, now: Timestamp) -> bool {
     begin.saturating_add(i64::try_from(time.as_millis()).unwrap_or(i64::MAX)) <= now
 }
 
-/// The record of a committed offset, or of its being forgotten.
+/// Builds an offset commit record, or its tombstone if `committed` is `None`.
 pub(super) fn offset_record(
     group: &str,
     partition: &TopicPartition,

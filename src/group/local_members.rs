@@ -1,4 +1,4 @@
-//! The members in this process, and when somebody has to look after each of them.
+//! The registry of in-process members, and the schedule of their heartbeat checks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
@@ -6,18 +6,18 @@ use std::time::Instant;
 use super::member::{EARLY_MAX, Link};
 use crate::sync::{Arc, Weak};
 
-/// Members in this process. Who is due is found without asking the others.
+/// The in-process members, indexed by member id and by the time of their next check.
 #[derive(Debug, Default)]
 pub(super) struct Links {
     by_member: HashMap<String, Weak<Link>>,
-    /// Number at which those are looked for that are gone without having left.
+    /// The size of `by_member` at which the entries of dropped members are pruned.
     prune_at: usize,
-    /// Those to be looked after, the next first: one place for each, as its [`look_at`](Link::look_at) says. The second part
-    /// of the key is the link's address.
+    /// The scheduled checks, earliest first. Each member has at most one entry, whose time is also in its
+    /// [`look_at`](Link::look_at). The second part of the key is the address of the member's link.
     looks: BTreeMap<(Instant, usize), Weak<Link>>,
 }
 
-/// Least of `prune_at`.
+/// The minimum value of `prune_at`.
 const PRUNE_MIN: usize = 64;
 
 impl Links {
@@ -37,7 +37,7 @@ impl Links {
         self.by_member.get(member_id)?.upgrade()
     }
 
-    /// Has a member looked after at `at`, and not at another time.
+    /// Schedules a member's next check for `at`, replacing any earlier schedule.
     pub(super) fn look_at(&mut self, link: &Arc<Link>, at: Instant) {
         let address = Arc::as_ptr(link).addr();
         if let Some(former) = link.look_at.lock().replace(at) {
@@ -46,7 +46,8 @@ impl Links {
         self.looks.insert((at, address), Arc::downgrade(link));
     }
 
-    /// The members to look after at `now`, and those that are soon to be. They are not in the list any more.
+    /// Removes and returns the members whose check is due at `now`. If there are any, members that are due within
+    /// [`EARLY_MAX`] are included.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<Arc<Link>> {
         if self.next().is_none_or(|next| now < next) {
             return Vec::new();
@@ -56,7 +57,7 @@ impl Links {
         due.into_values().filter_map(|link| link.upgrade()).inspect(|link| *link.look_at.lock() = None).collect()
     }
 
-    /// When the next of them is to be looked after.
+    /// Returns the time of the earliest scheduled check.
     pub(super) fn next(&self) -> Option<Instant> {
         self.looks.first_key_value().map(|((at, _), _)| *at)
     }

@@ -1,8 +1,8 @@
-//! The state of all groups, and its rules.
+//! The state machine for all groups.
 //!
-//! No clock, no log, no thread: a call either answers from the state, or says which records have to be written. What must
-//! survive changes only by [`apply`](GroupMachine::apply) and [`written`](GroupMachine::written), so that live operation and
-//! a replay after a restart are one path.
+//! It has no clock, log or thread. Each method either reads the state or returns the records to write. Persistent state
+//! changes only through [`apply`](GroupMachine::apply) and [`written`](GroupMachine::written), so live operation and
+//! replay after a restart share one code path.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
@@ -33,21 +33,21 @@ use crate::sync::Arc;
 use crate::topic::Unread;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-/// All groups of a data directory.
+/// The state of all groups in a data directory.
 #[derive(Debug)]
 pub(crate) struct GroupMachine {
     settings: BrokerConfig,
     classic: Arc<ClassicConfig>,
     modern: Arc<ModernConfig>,
-    /// Those of which something is known.
+    /// The groups that have offsets or membership state, by name.
     groups: HashMap<String, Group>,
-    /// What the offsets of `groups` are for.
+    /// For each topic, the groups that have committed offsets in it.
     readers: Readers,
-    /// What they have subscribed to.
+    /// For each topic name or pattern, the groups that subscribe to it.
     subscribers: Readers,
-    /// When groups have something to do by the clock, the next first: one place for each that has.
+    /// The next timer deadline of each group that has one, earliest first.
     deadlines: BTreeSet<(Instant, String)>,
-    /// What the log says of classic members, until the groups [begin](GroupMachine::begin).
+    /// The replayed metadata of classic groups, held until [`begin`](GroupMachine::begin) restores them.
     recorded: HashMap<String, GroupMetadata>,
 }
 
@@ -58,7 +58,7 @@ impl GroupMachine {
             session_timeout_max: settings.get_group_max_session_timeout(),
             initial_rebalance_delay: settings.get_group_initial_rebalance_delay(),
             size_max: settings.get_group_max_size(),
-            subscriptions_len_max: RECORD_BYTES_MAX / 2, // the other half is for what is assigned
+            subscriptions_len_max: RECORD_BYTES_MAX / 2, // the other half is for the assignments
         });
         let modern = Arc::new(ModernConfig {
             session_timeout: settings.get_group_consumer_session_timeout(),
@@ -84,7 +84,7 @@ impl GroupMachine {
         config.assignors = config.assignors.drain(..).map(replace).collect();
     }
 
-    /// Takes note of a record that is in the log, in the order of the log.
+    /// Applies a record that is in the log. Records must be applied in log order.
     pub(super) fn apply(&mut self, record: CoordinatorRecord, now: Now) {
         match record {
             CoordinatorRecord::OffsetCommit { group, topic, partition, committed } => {
@@ -122,8 +122,8 @@ impl GroupMachine {
         }
     }
 
-    /// The groups begin with the members that the log has. Those in this process died with the one before: they are
-    /// [due](GroupMachine::due) to go at once.
+    /// Finishes the replay by restoring the members that the log lists. In-process members died with the previous
+    /// process, so their removal is [due](GroupMachine::due) immediately.
     pub(super) fn begin(&mut self, now: Now) {
         for (name, metadata) in std::mem::take(&mut self.recorded) {
             let is_gone = |member: &MemberMetadata| member.client_host == LOCAL_HOST;
@@ -135,7 +135,7 @@ impl GroupMachine {
         }
     }
 
-    /// A member, new or known, wants to be in the next generation.
+    /// Handles a classic `JoinGroup` request, creating the group if necessary.
     pub(super) fn join(&mut self, group: &str, call: CallId, request: JoinGroup, now: Now) -> Effects {
         let config = Arc::clone(&self.classic);
         self.change(group, |group| match group.as_classic(&config) {
@@ -147,21 +147,21 @@ impl GroupMachine {
         })
     }
 
-    /// A member wants its assignment.
+    /// Handles a classic `SyncGroup` request.
     pub(super) fn sync(&mut self, group: &str, call: CallId, request: SyncGroup, now: Now) -> Effects {
         let unknown =
             || Effects { answers: vec![(call, Answer::Synced(Err(Refusal::UnknownMemberId)))], ..Effects::default() };
         self.change_classic(group, |group| group.sync(call, request, now)).unwrap_or_else(unknown)
     }
 
-    /// Most bytes that the record of a classic group takes once its leader has brought these assignments.
+    /// Returns an upper bound on the size of a classic group's metadata record once it includes `assignments`.
     pub(super) fn record_len_max(&self, name: &str, assignments: &[(String, Vec<u8>)]) -> usize {
         let Some(Kind::Classic(group)) = self.groups.get(name).map(|group| &group.kind) else { return 0 };
         let record = CoordinatorRecord::GroupMetadata { group: name.to_owned(), metadata: Some(group.metadata()) };
         record.len_max() + assignments.iter().map(|(_, assignment)| assignment.len()).sum::<usize>()
     }
 
-    /// A member is there.
+    /// Restarts a member's session timer, in a group of either protocol.
     pub(super) fn heartbeat(&mut self, group: &str, member: &MemberIdentity, now: Now) -> Result<(), Refusal> {
         self.change(group, |group| match &mut group.kind {
             Kind::Simple | Kind::Share(_) => Err(Refusal::UnknownMemberId),
@@ -170,7 +170,7 @@ impl GroupMachine {
         })
     }
 
-    /// Members go. One result for each, in their order.
+    /// Removes members from a classic group. Returns one result for each member, in order.
     pub(super) fn leave(
         &mut self,
         group: &str,
@@ -181,7 +181,7 @@ impl GroupMachine {
         self.change_classic(group, |group| group.leave(leaving, now)).unwrap_or_else(unknown)
     }
 
-    /// What came of writing the record that an event asked for.
+    /// Reports to a classic group whether the record that it requested was appended.
     pub(super) fn written(
         &mut self,
         group: &str,
@@ -192,22 +192,23 @@ impl GroupMachine {
         self.change_classic(group, |group| group.written(record, outcome, now)).unwrap_or_default()
     }
 
-    /// Does what a group waits for no longer.
+    /// Runs the timers of a classic group that are due.
     pub(super) fn expire(&mut self, group: &str, now: Now) -> Effects {
         self.change_classic(group, |group| group.expire(now)).unwrap_or_default()
     }
 
-    /// The engine closes. Every call that waits is answered.
+    /// Closes all groups at shutdown. Returns an error response for each waiting request.
     pub(super) fn close(&mut self) -> Vec<(CallId, Answer)> {
         self.deadlines.clear();
         let groups = self.groups.values_mut().filter_map(|group| match &mut group.kind {
             Kind::Classic(group) => Some(group),
-            _ => None, // answers at once
+            _ => None, // the other types never defer a response
         });
         groups.flat_map(|group| group.close().answers).collect()
     }
 
-    /// The records by which an empty group of the other kind makes room for a member, which `is_modern` or is not.
+    /// Returns the membership tombstones of `group` if it is empty and has the other protocol than a joining member.
+    /// `is_modern` is whether that member uses the consumer protocol.
     pub(super) fn make_room(&self, group: &str, is_modern: bool) -> Vec<CoordinatorRecord> {
         let is_other = |group: &&Group| match group.kind {
             Kind::Simple | Kind::Share(_) => false,
@@ -218,12 +219,12 @@ impl GroupMachine {
         leftover.map_or_else(Vec::new, |leftover| leftover.membership_tombstones(group))
     }
 
-    /// Whether the coordinator shares out the partitions of the group.
+    /// Returns whether the group uses the consumer protocol (KIP-848).
     pub(super) fn is_modern(&self, group: &str) -> bool {
         self.groups.get(group).is_some_and(|group| matches!(group.kind, Kind::Modern(_)))
     }
 
-    /// The records that the heartbeat of a modern member asks for, and its answer.
+    /// Handles a KIP-848 heartbeat. Returns the records to write and the response.
     pub(super) fn consumer_heartbeat(
         &mut self,
         name: &str,
@@ -238,7 +239,7 @@ impl GroupMachine {
         })
     }
 
-    /// The records that a change in a modern group asks for; none for others.
+    /// Calls `change` on a KIP-848 group. Returns `T::default()` if the group does not exist or has another type.
     pub(super) fn change_modern<T: Default>(&mut self, name: &str, change: impl FnOnce(&mut ModernGroup) -> T) -> T {
         if !self.is_modern(name) {
             return T::default();
@@ -249,12 +250,12 @@ impl GroupMachine {
         })
     }
 
-    /// The groups that have something to do at `now`.
+    /// Returns the names of the groups whose timers are due at `now`.
     pub(super) fn due(&self, now: Instant) -> Vec<String> {
         self.deadlines.iter().take_while(|(deadline, _)| *deadline <= now).map(|(_, group)| group.clone()).collect()
     }
 
-    /// When a group has something to do next.
+    /// Returns the earliest timer deadline of any group.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
@@ -267,12 +268,13 @@ impl GroupMachine {
         })
     }
 
-    /// Changes a group, which may be a new one, and keeps it if something is known of it then.
+    /// Calls `change` on a group, creating it if necessary. Then updates the deadline index, and drops the group if it
+    /// has no state.
     fn change<T>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> T) -> T {
         if !self.groups.contains_key(name) {
             self.groups.insert(name.to_owned(), Group::default());
         }
-        let group = self.groups.get_mut(name).expect("it was put in");
+        let group = self.groups.get_mut(name).expect("the group was inserted above");
         let outcome = change(group);
         if matches!(&group.kind, Kind::Modern(group) if group.is_unknown()) {
             group.kind = Kind::Simple;
@@ -292,7 +294,8 @@ impl GroupMachine {
         outcome
     }
 
-    /// The records that make a commit, if it is valid. `member` is `None` for a consumer with assigned partitions.
+    /// Validates an offset commit and returns its records. `member` is `None` for a consumer with manually assigned
+    /// partitions.
     pub(super) fn commit(
         &mut self,
         group: &str,
@@ -305,20 +308,21 @@ impl GroupMachine {
         self.commit_records(group, offsets, now)
     }
 
-    /// The same, for somebody who may commit.
+    /// Returns the records of an offset commit, without checking the committer's membership.
     pub(super) fn commit_records(
         &self,
         group: &str,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
         now: Now,
     ) -> Result<Vec<CoordinatorRecord>, Refusal> {
-        let len_max = self.settings.get_offset_metadata_max_bytes().min(STRING_LEN_MAX); // what a record can hold
+        let len_max = self.settings.get_offset_metadata_max_bytes().min(STRING_LEN_MAX); // the record format's limit
         let records =
             offsets.iter().map(|(partition, offset)| commit_record(group, partition, offset, len_max, now.timestamp));
         records.collect::<Result<_, _>>().map_err(Refusal::Unwritten)
     }
 
-    /// Takes note since when a member has subscribed to something, and tells it since when the group has.
+    /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern with a topics
+    /// version. Both the group and the entry end up with the earlier version.
     pub(super) fn share_subscribed(&mut self, name: &str, wishes: &mut [(Arc<str>, u64)]) {
         let Some(group) = self.groups.get_mut(name) else { return };
         for (wish, since) in wishes.iter_mut() {
@@ -332,7 +336,7 @@ impl GroupMachine {
         if group.subscribed.len() <= wishes.len() {
             return;
         }
-        // There are others: those of other members, or what nobody wants any more.
+        // The group has further entries. They belong to other members, or are stale and can be dropped.
         let Some(in_use) = group.topics_in_use() else { return };
         let wanted: HashSet<_> = wishes.iter().map(|(wish, _)| &**wish).collect();
         group.subscribed.retain(|wish, _| {
@@ -344,44 +348,44 @@ impl GroupMachine {
         });
     }
 
-    /// What stands for a topic of all that groups have subscribed to: its name, and patterns.
+    /// Returns the subscription entries of any group that select `topic`: its name, and the patterns that match it.
     pub(super) fn wishes_for(&self, topic: &str) -> Vec<String> {
         let is_for = |wish: &&str| *wish == topic || is_pattern_of(wish, topic);
         self.subscribers.topics().filter(is_for).map(str::to_owned).collect()
     }
 
-    /// The groups that have subscribed to one of these, sorted.
+    /// Returns the groups that have any of these subscription entries, sorted by name.
     pub(super) fn subscribers_of(&self, wishes: &[String]) -> Vec<String> {
         let groups: BTreeSet<_> = wishes.iter().flat_map(|wish| self.subscribers.of(wish)).collect();
         groups.into_iter().map(str::to_owned).collect()
     }
 
-    /// The version of the broker's topics since which a group has subscribed to one of these.
+    /// Returns the earliest topics version since which `group` has had any of these subscription entries.
     pub(super) fn subscribed_since(&self, group: &str, wishes: &[String]) -> Option<u64> {
         let subscribed = &self.groups.get(group)?.subscribed;
         wishes.iter().filter_map(|wish| subscribed.get(wish.as_str())).min().copied()
     }
 
-    /// The committed offset of a partition.
+    /// Returns a group's committed offset for a partition.
     pub(super) fn committed(&self, group: &str, partition: &TopicPartition) -> Option<OffsetAndMetadata> {
         self.groups.get(group)?.committed(partition)
     }
 
-    /// The names of all groups, sorted.
+    /// Returns the names of all groups, sorted.
     pub(super) fn names(&self) -> Vec<String> {
         let mut names: Vec<_> = self.groups.keys().cloned().collect();
         names.sort_unstable();
         names
     }
 
-    /// A group of which something is known.
+    /// Returns a group, or `None` if it has no state.
     pub(super) fn group(&self, name: &str) -> Option<&Group> {
         self.groups.get(name)
     }
 
-    /// Takes note of records that are gone from the beginning of a partition. Returns how many of them each group had yet to
-    /// read, where there are any. `by_mark` are those that groups with a consumer there had not read, of which nothing else
-    /// need be known.
+    /// Accounts for the offsets `deleted` from the start of a partition. Returns each group that had not read some of
+    /// them, with the count. `unread_by_group` has the unread ranges of groups with a consumer on the partition; those
+    /// groups need no committed offset to be counted.
     pub(super) fn note_deleted(
         &mut self,
         partition: &TopicPartition,
@@ -403,8 +407,8 @@ impl GroupMachine {
         unread.map(count).filter(|(_, unread)| *unread > 0).collect()
     }
 
-    /// The records that forget what was committed for partitions of `topic`, by group: also commits that do not count yet, or
-    /// failed and may be in the log all the same.
+    /// Returns tombstones for all committed offsets of `topic`, by group. This includes commits that have not taken
+    /// effect yet, and failed commits that may still be in the log.
     pub(super) fn tombstones(&self, topic: &str, unsettled: &Unsettled) -> BTreeMap<String, Vec<CoordinatorRecord>> {
         let stored = self.readers.of(topic).filter_map(|name| Some((name, self.groups.get(name)?)));
         let stored = stored.flat_map(|(name, group)| group.offsets.keys().map(move |key| (name, key.clone())));
@@ -417,7 +421,8 @@ impl GroupMachine {
         tombstones
     }
 
-    /// The records that forget a group: its offsets, also those that do not count yet, and then who was in it.
+    /// Returns the tombstones that delete a group: first for its offsets, including pending commits, and then for its
+    /// membership.
     pub(super) fn delete(&self, name: &str, unsettled: &Unsettled) -> Result<Vec<CoordinatorRecord>, Error> {
         let group = self.groups.get(name);
         if group.is_some_and(|group| !group.is_empty()) {
@@ -435,14 +440,14 @@ impl GroupMachine {
         Ok(records)
     }
 
-    /// The records that forget what is over of a group at `now`: see [`Group::over`].
+    /// Returns tombstones for a group's offsets that have expired at `now`. See [`Group::over`].
     pub(super) fn over(&self, name: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
         self.groups.get(name).map_or_else(Vec::new, |group| group.over(name, now, retention))
     }
 
-    /// The records that set committed offsets back which lie behind the end of their partition, whose tail was lost:
-    /// otherwise the group would pass over what is appended there next. `log_end` is `None` for partitions that are
-    /// not there, whose offsets stay.
+    /// Returns records that lower each committed offset past the log end to the log end. After a partition has lost its
+    /// tail, the group would otherwise skip the records appended next. Offsets stay unchanged where `log_end` returns
+    /// `None`.
     pub(super) fn clamp(
         &self,
         log_end: impl Fn(&TopicPartition) -> Option<Offset>,
@@ -469,7 +474,7 @@ fn commit_record(
     now: Timestamp,
 ) -> Result<CoordinatorRecord, Error> {
     if offset.offset() < 0 {
-        let reason = format!("a committed offset cannot be negative, as {} for {partition} is", offset.offset());
+        let reason = format!("cannot commit the negative offset {} for {partition}", offset.offset());
         return Err(Error::illegal_argument(reason));
     }
     let len = offset.metadata().len();

@@ -9,7 +9,7 @@ use crate::clock::{Clock, SystemClock};
 
 const RETENTION: Duration = Duration::from_millis(800);
 
-/// A machine, and the time by which it goes.
+/// A test harness for the group state machine, with fake topics and a fake clock.
 struct World {
     machine: GroupMachine,
     unsettled: Unsettled,
@@ -28,7 +28,7 @@ impl World {
         Now { instant: self.start + Duration::from_millis(timestamp as u64), timestamp }
     }
 
-    /// Has a member join group `g` and take its assignment, with the records in the log.
+    /// Joins and syncs a classic member of group `g`, and applies the resulting record.
     fn enter(&mut self, id: &str, topic: &str, now: Timestamp) -> MemberIdentity {
         let now = self.at(now);
         let topics = vec![topic.into()];
@@ -81,13 +81,14 @@ impl World {
         Ok(())
     }
 
-    /// Takes note of records that are in the log.
+    /// Applies records as if they had been appended to the log.
     fn apply(&mut self, records: Vec<CoordinatorRecord>, now: Timestamp) {
         let now = self.at(now);
         records.into_iter().for_each(|record| self.machine.apply(record, now));
     }
 
-    /// Partitions of which the offset is over at `now`, and -1 for the group itself.
+    /// Returns the partition number of each offset that has expired at `now`, and -1 for each tombstone of the group
+    /// itself.
     fn over(&self, now: Timestamp) -> Vec<i32> {
         let number = |record| match record {
             CoordinatorRecord::OffsetCommit { partition, committed: None, .. } => partition,
@@ -97,7 +98,7 @@ impl World {
         self.machine.over("g", now, RETENTION).into_iter().map(number).collect()
     }
 
-    /// Has a member of a group whose coordinator shares out join, or go on in `epoch`. Returns its new one.
+    /// Sends a KIP-848 heartbeat in `epoch`, where 0 joins the group. Returns the member's new epoch.
     fn speak(&mut self, id: &str, epoch: i32, host: &str, now: Timestamp) -> Result<i32, Refusal> {
         let request = ConsumerHeartbeat {
             member_id: id.to_owned(),
@@ -113,7 +114,7 @@ impl World {
         Ok(answer.member_epoch)
     }
 
-    /// Does what the clock asks for in such a group.
+    /// Runs the due timers of the KIP-848 group `g`.
     fn catch_up(&mut self, now: Timestamp) {
         let time = self.at(now);
         let records = self.machine.change_modern("g", |group| group.due(&self.topics, time));
@@ -130,7 +131,7 @@ fn partition(number: i32) -> TopicPartition {
 }
 
 #[test]
-fn without_members_an_offset_is_over_after_its_commit() {
+fn offset_of_simple_group_expires_after_retention_from_its_commit() {
     let mut world = World::new();
     for (number, time) in [(2, 1000), (0, 1000), (1, 1001)] {
         world.commit(None, number, time).unwrap();
@@ -138,22 +139,25 @@ fn without_members_an_offset_is_over_after_its_commit() {
     assert!(world.over(1799).is_empty());
     assert_eq!(world.over(1800), [0, 2]);
     assert_eq!(world.over(1801), [0, 1, 2]);
-    assert!(world.machine.over("g", Timestamp::MAX - 1, Duration::MAX).is_empty(), "a time that is longer than any");
+    assert!(
+        world.machine.over("g", Timestamp::MAX - 1, Duration::MAX).is_empty(),
+        "the maximum retention must never expire"
+    );
 }
 
 #[test]
-fn with_members_only_what_nobody_reads_is_over() {
+fn active_group_expires_only_offsets_of_unsubscribed_topics() {
     let mut world = World::new();
     let member = world.enter("a", "t", 0);
     world.commit(Some(&member), 0, 0).unwrap();
     let other = TopicPartition::new("u", 5);
     let records = world.machine.commit("g", Some(&member), &[(other, 1.into())], &world.topics, world.at(0)).unwrap();
     world.apply(records, 0);
-    assert_eq!(world.over(9000), [5], "and the group stays");
+    assert_eq!(world.over(9000), [5], "only the unsubscribed topic's offset must expire, not the group");
 }
 
 #[test]
-fn time_counts_from_when_the_last_member_left() {
+fn retention_counts_from_when_the_last_member_left() {
     let mut world = World::new();
     let member = world.enter("a", "t", 0);
     world.commit(Some(&member), 0, 0).unwrap();
@@ -161,12 +165,12 @@ fn time_counts_from_when_the_last_member_left() {
     assert!(world.over(2299).is_empty());
     assert_eq!(world.over(2300), [0, -1]);
     world.commit(None, 1, 2000).unwrap();
-    assert_eq!(world.over(2300), [0], "what somebody commits later counts from then on");
+    assert_eq!(world.over(2300), [0], "a later commit must age from its own timestamp");
     assert_eq!(world.over(2800), [0, 1, -1]);
 }
 
 #[test]
-fn a_time_that_came_with_the_commit_wins() {
+fn explicit_expire_timestamp_overrides_retention() {
     let mut world = World::new();
     for (number, expire_timestamp) in [(0, 1010), (1, 5000)] {
         let committed = CommittedOffset {
@@ -185,7 +189,7 @@ fn a_time_that_came_with_the_commit_wins() {
 }
 
 #[test]
-fn only_members_commit_while_there_are_any() {
+fn only_members_can_commit_to_a_non_empty_group() {
     let mut world = World::new();
     let member = world.enter("a", "t", 0);
     world.commit(Some(&member), 0, 1).unwrap();
@@ -194,12 +198,12 @@ fn only_members_commit_while_there_are_any() {
         assert!(matches!(world.commit(other, 0, 2), Err(Refusal::UnknownMemberId)), "{other:?}");
     }
     world.leave(&member, 3);
-    assert!(world.commit(Some(&member), 0, 4).is_err(), "a zombie");
+    assert!(world.commit(Some(&member), 0, 4).is_err(), "a member that has left must not commit");
     world.commit(None, 0, 5).unwrap();
 }
 
 #[test]
-fn bad_commits_are_refused_whole() {
+fn one_invalid_offset_rejects_the_whole_commit() {
     let mut world = World::new();
     let good = (partition(0), OffsetAndMetadata::new(1));
     let negative = (partition(0), OffsetAndMetadata::new(-1));
@@ -207,11 +211,11 @@ fn bad_commits_are_refused_whole() {
     let now = world.at(0);
     assert!(world.machine.commit("g", None, &[good.clone(), negative], &world.topics, now).is_err());
     assert!(world.machine.commit("g", None, &[good, long], &world.topics, now).is_err());
-    assert!(world.machine.names().is_empty(), "nothing is kept of a group that was only asked");
+    assert!(world.machine.names().is_empty(), "a rejected commit must not create the group");
 }
 
 #[test]
-fn a_group_is_deleted_with_all_that_is_known_of_it_once_nobody_is_in_it() {
+fn only_an_empty_group_can_be_deleted_and_it_leaves_no_state() {
     let mut world = World::new();
     let unknown = |world: &World| {
         let error = world.delete().unwrap_err();
@@ -231,7 +235,7 @@ fn a_group_is_deleted_with_all_that_is_known_of_it_once_nobody_is_in_it() {
 }
 
 #[test]
-fn members_of_this_process_are_gone_after_a_restart_and_others_are_not() {
+fn restart_removes_in_process_classic_members_but_keeps_remote_ones() {
     for (host, is_there) in [(LOCAL_HOST, false), ("/10.0.0.7", true)] {
         let member = MemberMetadata {
             member_id: "a".to_owned(),
@@ -263,11 +267,11 @@ fn members_of_this_process_are_gone_after_a_restart_and_others_are_not() {
 }
 
 #[test]
-fn offsets_behind_the_end_are_clamped_and_others_stay() {
+fn only_offsets_past_the_log_end_are_clamped() {
     let mut world = World::new();
     world.commit(None, 0, 0).unwrap();
     assert!(world.machine.clamp(|_| Some(7), 0).is_empty());
-    assert!(world.machine.clamp(|_| None, 0).is_empty(), "the partition is not there");
+    assert!(world.machine.clamp(|_| None, 0).is_empty(), "offsets of a missing partition must not be clamped");
     let records = world.machine.clamp(|_| Some(4), 0);
     assert_eq!(records.len(), 1);
     world.apply(records.into_iter().map(|(_, record)| record).collect(), 0);
@@ -275,7 +279,7 @@ fn offsets_behind_the_end_are_clamped_and_others_stay() {
 }
 
 #[test]
-fn members_that_the_coordinator_assigns_for_are_read_again_but_for_those_of_this_process() {
+fn restart_removes_in_process_consumer_protocol_members_but_keeps_remote_ones() {
     for (host, is_there) in [(LOCAL_HOST, false), ("/10.0.0.7", true)] {
         let mut world = World::new();
         let epoch = world.speak("a", 0, host, 0).unwrap();
@@ -287,12 +291,12 @@ fn members_that_the_coordinator_assigns_for_are_read_again_but_for_those_of_this
 }
 
 #[test]
-fn offsets_of_a_group_that_the_coordinator_assigns_for_age_from_its_last_member() {
+fn consumer_protocol_offsets_age_from_when_the_last_member_left() {
     let mut world = World::new();
     let epoch = world.speak("a", 0, "", 0).unwrap();
     let member = MemberIdentity { member_id: "a".to_owned(), instance_id: None, generation: epoch };
     world.commit(Some(&member), 0, 1000).unwrap();
-    assert!(world.over(9000).is_empty(), "somebody reads the topic");
+    assert!(world.over(9000).is_empty(), "offsets of a subscribed topic must not expire");
     let late = MemberIdentity { generation: epoch + 1, ..member.clone() };
     assert!(matches!(world.commit(Some(&late), 0, 1000), Err(Refusal::StaleMemberEpoch)));
     assert!(matches!(world.commit(None, 0, 1000), Err(Refusal::UnknownMemberId)));
@@ -300,17 +304,20 @@ fn offsets_of_a_group_that_the_coordinator_assigns_for_age_from_its_last_member(
     let records = world.machine.change_modern("g", |group| group.remove(&["a".to_owned()], &world.topics, now));
     world.apply(records, 1500);
     assert!(world.over(2299).is_empty());
-    assert_eq!(world.over(2300), [0, -1, -1], "and all that is known of the group");
+    assert_eq!(world.over(2300), [0, -1, -1], "the group's own records must expire with its last offset");
 }
 
 #[test]
-fn a_group_takes_members_of_another_kind_when_it_is_empty_and_has_made_room() {
+fn group_changes_protocol_only_when_empty_and_after_tombstones() {
     let mut world = World::new();
     let member = world.enter("a", "t", 0);
     assert!(matches!(world.speak("b", 0, "", 1), Err(Refusal::GroupIdNotFound)));
-    assert!(world.machine.make_room("g", true).is_empty(), "somebody is in it");
+    assert!(world.machine.make_room("g", true).is_empty(), "a group with members must keep its protocol");
     world.leave(&member, 2);
-    assert!(matches!(world.speak("b", 0, "", 3), Err(Refusal::GroupIdNotFound)), "it is in the log as another");
+    assert!(
+        matches!(world.speak("b", 0, "", 3), Err(Refusal::GroupIdNotFound)),
+        "the group is still classic until its tombstone is written"
+    );
     let records = world.machine.make_room("g", true);
     world.apply(records, 4);
     world.speak("b", 0, "", 5).unwrap();

@@ -1,7 +1,7 @@
-//! A member of a group in this process.
+//! The client side of an in-process group member.
 //!
-//! It calls the coordinator directly and sends no heartbeats of its own: the coordinator's timer sends them in its name, as
-//! long as the member proves by its polls that it makes progress.
+//! It calls the coordinator directly and sends no periodic heartbeats itself. The coordinator's timer sends them on its
+//! behalf, for as long as the consumer keeps polling.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -17,60 +17,61 @@ use crate::topic::{Partition, PendingWrite};
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
-/// How a member presents itself to its group, and how long it may be silent.
+/// The identity and timeouts of an in-process member.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberSettings {
     pub(crate) group: String,
     pub(crate) instance_id: Option<String>,
     pub(crate) client_id: String,
-    /// `client.rack`. For groups whose coordinator shares out, as the next one.
+    /// `client.rack`. Used only with the consumer protocol.
     pub(crate) rack: Option<String>,
-    /// The coordinator's assignor that the member asks for.
+    /// The server-side assignor that the member requests. Used only with the consumer protocol.
     pub(crate) assignor: Option<String>,
-    /// For classic groups. The others have one for all members.
+    /// Used only with the classic protocol. With the consumer protocol, the broker sets one timeout for all members.
     pub(crate) session_timeout: Duration,
-    /// Until the group says something else.
+    /// The initial heartbeat interval. With the consumer protocol, the coordinator's responses override it.
     pub(crate) heartbeat_interval: Duration,
-    /// Longest time between two polls, and for joining a new generation.
+    /// The maximum time between two polls. It is also the member's rebalance timeout.
     pub(crate) max_poll_interval: Duration,
 }
 
-/// A member, or somebody who wants to be one. Dropping it leaves the group at once, also when its thread panics.
+/// An in-process consumer's handle to its group, whether or not it has joined yet. Dropping it leaves the group
+/// immediately, also during a panic.
 #[derive(Debug)]
 pub(crate) struct Member {
     coordinator: Arc<Coordinator>,
     link: Arc<Link>,
-    /// The id that it has for all its life in groups whose coordinator shares out (KIP-1082).
+    /// The member id for the consumer protocol, which stays the same for the member's lifetime (KIP-1082).
     own_id: String,
 }
 
-/// What a member shares with the coordinator.
+/// The state that an in-process member shares with the coordinator.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) settings: MemberSettings,
-    /// Woken when the group wants something or answers.
+    /// Woken when the member must act or a response arrives.
     pub(super) waiter: Arc<Waiter>,
-    /// Whether the group wants the member to come. Set by the coordinator, taken by the member; a stale `false` ends with the
-    /// wake-up that follows.
+    /// Whether the member must check its group's state. The coordinator sets it and the member clears it. Reading a
+    /// stale `false` is harmless, because a wake-up follows each store.
     is_wanted: AtomicBool,
-    /// Its place in the coordinator's list of those to be looked after. Changes under that list's lock.
+    /// The time of the member's entry in the coordinator's schedule of checks. Changed only under that schedule's lock.
     pub(super) look_at: Mutex<Option<Instant>>,
     state: Mutex<LinkState>,
 }
 
 #[derive(Debug)]
 struct LinkState {
-    /// `None`: not in the group, or not any more.
+    /// `None` if the member has not joined, or is no longer in the group.
     identity: Option<MemberIdentity>,
-    /// The id under which it joins for the first time, until that is answered.
+    /// The member id used for the first join, until the response arrives.
     joining_id: Option<String>,
-    /// Whether heartbeats are sent: from the answer to a join to the next join.
+    /// Whether the timer sends heartbeats for the member. True from a join response until the next join request.
     is_beating: bool,
     heartbeat_interval: Duration,
     next_heartbeat: Instant,
-    /// Heartbeats so far, and when the last one was sent.
+    /// The number of heartbeats sent, and the time of the last one.
     heartbeats: (u64, Option<Instant>),
-    /// When the member has not polled for too long.
+    /// The time at which the member exceeds `max.poll.interval.ms` unless it polls again.
     poll_deadline: Instant,
 }
 
@@ -80,13 +81,13 @@ impl LinkState {
     }
 }
 
-/// An answer that comes now or later.
+/// A slot for the response to a classic join or sync request, which may be filled later.
 #[derive(Debug)]
 pub(crate) struct Call {
     answer: Mutex<Option<Answer>>,
-    /// Woken when it is there.
+    /// Woken when the response arrives.
     waiter: Arc<Waiter>,
-    /// Who asks, if that is a member in this process.
+    /// The requesting member, if it is in this process.
     pub(super) link: Option<Arc<Link>>,
 }
 
@@ -100,27 +101,28 @@ impl Call {
         self.waiter.wake_among_others();
     }
 
-    /// The answer, once, if it is there.
+    /// Takes the response if it has arrived. Later calls return `None`.
     pub(crate) fn take(&self) -> Option<Answer> {
         self.answer.lock().take()
     }
 }
 
-/// What the coordinator's timer has to do for a member.
+/// The action that the coordinator's timer must take for an in-process member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Nothing,
     Heartbeat(MemberIdentity),
-    /// The member has not polled for too long.
+    /// Remove the member, because it has exceeded `max.poll.interval.ms`.
     Eviction(MemberIdentity),
 }
 
-/// Heartbeats may come so much before their time, so that those of many members come together: a wake-up of the timer costs
-/// more than a heartbeat.
+/// The maximum time by which a heartbeat is sent early, so that the heartbeats of many members are batched. A wake-up
+/// of the timer costs more than a heartbeat.
 pub(super) const EARLY_MAX: Duration = Duration::from_millis(50);
 
 impl Link {
-    /// What is due at `now`, and when to look again. What is returned is taken as done.
+    /// Returns the action that is due at `now` and the time of the next check. The state is updated as if the action
+    /// had been performed.
     pub(super) fn take_due(&self, now: Instant) -> (Due, Option<Instant>) {
         let mut state = self.state.lock();
         let Some(identity) = state.identity.clone().filter(|_| state.is_beating) else { return (Due::Nothing, None) };
@@ -138,8 +140,8 @@ impl Link {
         (due, Some(state.next_heartbeat.min(state.poll_deadline)))
     }
 
-    /// The member is in the new generation: heartbeats begin, also if its thread is busy with records until its next poll. When
-    /// to look after it first; `None` if the member has left meanwhile.
+    /// Stores the member's new generation and starts its heartbeats, even if the consumer's thread is busy until its
+    /// next poll. Returns the time of the first check, or `None` if the member has left meanwhile.
     pub(super) fn note_joined(&self, joined: &Joined, now: Instant) -> Option<Instant> {
         let mut state = self.state.lock();
         let known = state.identity.as_ref().map(|identity| &identity.member_id);
@@ -157,7 +159,7 @@ impl Link {
         Some(state.next_heartbeat.min(state.poll_deadline))
     }
 
-    /// Has the member look at its group.
+    /// Flags the member to check its group's state, and wakes it.
     pub(super) fn want(&self) {
         self.is_wanted.store(true, Ordering::Release);
         self.waiter.wake_among_others();
@@ -191,32 +193,32 @@ impl Member {
         Member { coordinator: Arc::clone(coordinator), link: Arc::new(link), own_id }
     }
 
-    /// Proves progress.
+    /// Restarts the `max.poll.interval.ms` timer.
     pub(crate) fn note_poll(&self, now: Instant) {
         self.link.state.lock().poll_deadline = now + self.link.settings.max_poll_interval;
     }
 
-    /// Heartbeats that were sent so far, and when the last one was.
+    /// Returns the number of heartbeats sent, and the time of the last one.
     pub(crate) fn heartbeats(&self) -> (u64, Option<Instant>) {
         self.link.state.lock().heartbeats
     }
 
-    /// Whether the group wants the member to look at it, since this was asked last.
+    /// Returns whether the coordinator has notified the member since the last call, and clears that flag.
     pub(crate) fn take_wish(&self) -> bool {
         self.link.is_wanted.load(Ordering::Relaxed) && self.link.is_wanted.swap(false, Ordering::AcqRel)
     }
 
-    /// Who the member is; `None` if it is not in the group, or was put out of it.
+    /// Returns the member's identity, or `None` if it has not joined or was removed from the group.
     pub(crate) fn identity(&self) -> Option<MemberIdentity> {
         self.link.state.lock().identity.clone()
     }
 
-    /// Whether the member is in its group, as far as it knows.
+    /// Returns whether the member believes that it is in the group.
     pub(crate) fn is_in(&self) -> bool {
         self.link.state.lock().identity.is_some()
     }
 
-    /// Forgets who the member is. With `keeps_id` only its generation.
+    /// Stops heartbeats and clears the member's identity. With `keeps_id`, only the generation is cleared.
     pub(crate) fn reset(&self, keeps_id: bool) {
         let mut state = self.link.state.lock();
         state.is_beating = false;
@@ -224,14 +226,15 @@ impl Member {
             state.identity.take().filter(|_| keeps_id).map(|identity| MemberIdentity { generation: -1, ..identity });
     }
 
-    /// Takes part in the next generation. Heartbeats pause until the answer is there.
+    /// Sends a classic `JoinGroup` request. Heartbeats pause until the response arrives.
     pub(crate) fn join(&self, protocols: Vec<Protocol>) -> Arc<Call> {
         let settings = &self.link.settings;
         let (member_id, fresh_id) = {
             let mut state = self.link.state.lock();
             state.is_beating = false;
             let member_id = state.identity.as_ref().map(|identity| identity.member_id.clone());
-            // Who was refused tries again under the same name: the coordinator keeps one entry for it.
+            // After a rejected join, retry with the same id, so that the coordinator keeps only one entry for this
+            // member.
             let fresh_id = state.joining_id.take().unwrap_or_else(|| fresh_member_id(settings));
             state.joining_id = member_id.is_none().then(|| fresh_id.clone());
             (member_id, fresh_id)
@@ -239,7 +242,7 @@ impl Member {
         let request = JoinGroup {
             member_id,
             fresh_id,
-            requires_known_member_id: false, // an answer cannot get lost in here
+            requires_known_member_id: false, // an in-process response cannot get lost
             understands_skipping: true,
             instance_id: settings.instance_id.clone(),
             client_id: settings.client_id.clone(),
@@ -253,7 +256,8 @@ impl Member {
         self.coordinator.join(&settings.group, self.call(), request)
     }
 
-    /// Makes the member known to the coordinator before it joins: the group may want it as soon as it is in.
+    /// Registers the member with the coordinator. This precedes the join, because the group may notify the member as
+    /// soon as it is admitted.
     fn announce(&self, member_id: &str) {
         self.coordinator.links.lock().insert(member_id.to_owned(), &self.link);
     }
@@ -262,7 +266,7 @@ impl Member {
         Call::new(&self.link.waiter, Some(&self.link))
     }
 
-    /// Asks for the assignment; the leader brings everybody's.
+    /// Sends a classic `SyncGroup` request. The leader passes the assignments of all members.
     pub(crate) fn sync(&self, joined: &Joined, assignments: Vec<(String, Vec<u8>)>) -> Arc<Call> {
         let member = MemberIdentity {
             member_id: joined.member_id.clone(),
@@ -274,9 +278,9 @@ impl Member {
         self.coordinator.sync(&self.link.settings.group, self.call(), request)
     }
 
-    /// Joins a group whose coordinator shares out, or goes on in it, and tells what is not as it was when it spoke last: its
-    /// subscription, by names and by pattern, and what it has. Returns the partitions that it may have, if the group says
-    /// something about them.
+    /// Sends a KIP-848 heartbeat, which joins the group if necessary. `subscription` (topic names and pattern) and
+    /// `owned` are `None` if they are unchanged since the last heartbeat. Returns the member's assignment if the
+    /// response has one.
     pub(crate) fn speak(
         &self,
         subscription: Option<(&[Arc<str>], Option<&str>)>,
@@ -321,7 +325,8 @@ impl Member {
         Ok(answer.assignment)
     }
 
-    /// The epoch that the member speaks in; 0 if it is about to join.
+    /// Returns the member epoch for the next heartbeat. If the member has not joined, marks it as joining and returns
+    /// 0.
     fn begin_to_speak(&self) -> i32 {
         let mut state = self.link.state.lock();
         if let Some(identity) = &state.identity {
@@ -331,13 +336,13 @@ impl Member {
         0
     }
 
-    /// Asks how the group is.
+    /// Sends a heartbeat now, to learn whether the member is still in the group and whether it must rejoin.
     pub(crate) fn heartbeat(&self) -> Result<(), Refusal> {
         let identity = self.identity().ok_or(Refusal::UnknownMemberId)?;
         self.coordinator.heartbeat(&self.link.settings.group, &identity)
     }
 
-    /// Commits offsets as this member. `read` and `is_kept` are as in [`Coordinator::commit`].
+    /// Commits offsets as this member. The parameters are those of [`Coordinator::commit`].
     pub(crate) fn commit(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
@@ -349,18 +354,18 @@ impl Member {
         self.coordinator.commit(&self.link.settings.group, Some(&identity), offsets, read, is_awaited, is_kept)
     }
 
-    /// Whether it has not polled for too long.
+    /// Returns whether the member has exceeded `max.poll.interval.ms`.
     pub(crate) fn is_overdue(&self, now: Instant) -> bool {
         self.link.state.lock().poll_deadline <= now
     }
 
-    /// Sends no heartbeats until the next join.
+    /// Stops the heartbeats until the next join.
     #[cfg(feature = "simulation")]
     pub(crate) fn stop_heartbeats(&self) {
         self.link.state.lock().is_beating = false;
     }
 
-    /// Leaves the group, unless it is not in.
+    /// Leaves the group. Does nothing if the member has neither joined nor started to join.
     pub(crate) fn leave(&self) {
         let joining = self.link.state.lock().joining_id.take();
         let joining = joining.map(|member_id| MemberIdentity { member_id, instance_id: None, generation: -1 });
@@ -375,8 +380,8 @@ impl Member {
         state.identity.take()
     }
 
-    /// Stays in the group as far as that knows, until its session ends: a static member that comes back in time finds its
-    /// assignment.
+    /// Stops heartbeats without leaving, so that the group keeps the member until its session expires. A static member
+    /// that returns in time gets its assignment back.
     pub(crate) fn abandon(&self) {
         self.link.state.lock().joining_id = None;
         if let Some(identity) = self.take_identity() {
@@ -385,7 +390,7 @@ impl Member {
     }
 }
 
-/// As the coordinator makes them up in Kafka: a name that people recognize, and something that nobody else has.
+/// Generates a member id as Kafka's coordinator does: the instance id or client id, followed by a random UUID.
 fn fresh_member_id(settings: &MemberSettings) -> String {
     format!("{}-{}", settings.instance_id.as_deref().unwrap_or(&settings.client_id), Uuid::new_v4())
 }
@@ -396,8 +401,9 @@ impl Drop for Member {
     }
 }
 
-/// What members in this process have for a host. With the process they are gone: the next open does not wait for them.
+/// The client host of in-process members. They die with the process, so the next open removes them without waiting for
+/// their sessions.
 pub(super) const LOCAL_HOST: &str = "embedded";
 
-/// Kafka's name for groups of consumers.
+/// Kafka's protocol type for consumer groups.
 pub(super) const PROTOCOL_TYPE: &str = "consumer";

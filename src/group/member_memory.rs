@@ -1,4 +1,5 @@
-//! What the members of all groups may take of the memory. Remote ones stay for their session, long after their connection.
+//! The memory budget for the members of all groups. Remote members stay until their sessions expire, which can be long
+//! after their connections close.
 
 use std::time::{Duration, Instant};
 
@@ -7,20 +8,21 @@ use super::event::Refusal;
 use super::group::Kind;
 use crate::sync::Mutex;
 
-/// What a member takes beside its names and its metadata, roughly.
+/// The approximate memory of one member in bytes, excluding its names and metadata.
 const MEMBER_LEN: usize = 1024;
 
-/// What is larger gets half of the memory only, and leaves room for usual members.
+/// Requests larger than this many bytes can use only half of the budget, which leaves the rest for typical members.
 const USUAL_MAX: usize = 16 << 10;
 
-/// Least time between two walks over all groups.
+/// The minimum time between two recounts of all groups.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Adds up what comes, and counts what is really there when that sum reaches the limit.
+/// An estimate of the memory that group members use. Each request adds to it. When it exceeds the limit, it is replaced
+/// by a recount of the actual members.
 #[derive(Debug)]
 pub(crate) struct MemberMemory {
     limit: usize,
-    /// The sum, and when it was last replaced by a count.
+    /// The estimate in bytes, and the time of the last recount.
     used: Mutex<(usize, Option<Instant>)>,
 }
 
@@ -29,7 +31,8 @@ impl MemberMemory {
         MemberMemory { limit, used: Mutex::default() }
     }
 
-    /// Refuses a request of `len` bytes for which there is no room. Its client tries again.
+    /// Charges a request of `len` bytes to the budget. If the budget is used up, fails with an error that makes the
+    /// client retry.
     pub(crate) fn take(&self, coordinator: &Coordinator, len: usize) -> Result<(), Refusal> {
         let limit = if len <= USUAL_MAX { self.limit } else { self.limit / 2 };
         let ((used, counted_at), now) = (&mut *self.used.lock(), coordinator.clock.instant());
@@ -37,7 +40,8 @@ impl MemberMemory {
             (*used, *counted_at) = (count(coordinator), Some(now));
             if limit < *used {
                 tracing::warn!(
-                    "members of groups take {used} bytes: others wait until sessions end; see queued.max.request.bytes"
+                    "group members use {used} bytes, which exceeds their budget; new members must wait until \
+                     sessions expire, or raise queued.max.request.bytes"
                 );
             }
         }

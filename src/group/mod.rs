@@ -1,15 +1,15 @@
-//! Consumer groups: who is a member, and which offsets are committed.
+//! Consumer groups: their membership and their committed offsets.
 //!
-//! - [`machine`] is the state and its rules, without clock, log or thread.
-//! - [`Coordinator`] runs it over the internal topic `__consumer_offsets`: what must survive is a record there first
-//!   and memory second, and opening the topic replays it.
-//! - [`record`] has the bytes of those records, which are Kafka's.
+//! - [`machine`] is the state machine, without a clock, log or thread.
+//! - [`Coordinator`] drives it and stores its records in the internal topic `__consumer_offsets`. Persistent state is
+//!   written to the log before it changes in memory, and opening the broker replays the topic.
+//! - [`record`] encodes those records in Kafka's format.
 //!
-//! A group is [`classic`], where one of the members shares out the partitions, or [`modern`], where the coordinator does. Its
-//! members are recorded as well. Those in this process are gone when it ends.
+//! In a [`classic`] group, the leader assigns the partitions. In a [`modern`] group (KIP-848), the coordinator does.
+//! Membership is stored too, but in-process members do not survive a restart.
 //!
-//! What is committed is forgotten when its group has not been used for `offsets.retention.minutes`, when the group or the
-//! topic is deleted, and never otherwise. The topic is compacted, so that its size follows what is known.
+//! A committed offset is deleted only when it has been unused for `offsets.retention.minutes`, or when it, its group or
+//! its topic is deleted. The topic is compacted, so its size is proportional to the live state.
 
 mod classic;
 mod coordinator;
@@ -44,14 +44,14 @@ pub(crate) use protocol::{Assignment, Subscription};
 pub(crate) use read_only::RecordedGroups;
 pub(crate) use record::{SharedTopic, TopicIdPartition};
 
-/// Decodes a record and, if it can be written, checks that it reads as the same again. For the fuzzer.
+/// Fuzz target: decodes a record and, if it can be encoded, checks that it round-trips.
 #[cfg(feature = "_fuzzing")]
 pub(crate) fn decode_offsets_record(key: &[u8], value: Option<&[u8]>) {
     use record::CoordinatorRecord;
     let Ok(record) = CoordinatorRecord::decode(key, value) else { return };
     let (mut key, mut value) = (Vec::new(), Vec::new());
     let Ok(has_value) = record.encode(&mut key, &mut value) else { return };
-    let again = CoordinatorRecord::decode(&key, has_value.then_some(&value)).expect("what was written can be read");
+    let again = CoordinatorRecord::decode(&key, has_value.then_some(&value)).expect("an encoded record must decode");
     let (mut second_key, mut second_value) = (Vec::new(), Vec::new());
     assert_eq!(again.encode(&mut second_key, &mut second_value), Ok(has_value));
     assert_eq!((second_key, second_value), (key, value));

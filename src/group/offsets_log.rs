@@ -1,4 +1,4 @@
-//! The topic `__consumer_offsets` as the coordinator uses it: where a group has its records, and how they get there.
+//! The coordinator's access to `__consumer_offsets`: locating a group's partition, appending records, and replay.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,27 +13,28 @@ use crate::sync::Arc;
 use crate::topic::{self, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topic, Topics, partition_for_group};
 use crate::types::{Durability, Offset, Timestamp};
 
-/// Segments of the topic, the smallest there are (Kafka's have 100 MiB): the active one is never compacted, and every open
-/// reads it.
+/// The segment size of the topic. It is the minimum (Kafka uses 100 MiB), because the active segment is never compacted
+/// and every open reads it.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// Most bytes of one record: that of a classic group has all members with all that they subscribe to.
+/// The maximum size of one record, in bytes. The record of a classic group holds all members with all their
+/// subscriptions.
 pub(super) const RECORD_BYTES_MAX: usize = 256 << 20;
 
-/// Bytes of records in one batch, where there are many: half of what a batch may have.
+/// The size at which a list of records is split into another batch: half of the default maximum batch size.
 const BATCH_BYTES: usize = 512 << 10;
 
-/// Most keys and values of commits fit into so many bytes.
+/// The initial buffer capacity for a key or a value, which is enough for most offset commits.
 const COMMIT_BYTES: usize = 128;
 
-/// Writes and reads the records of groups.
+/// The writer and reader of the group records in `__consumer_offsets`.
 #[derive(Debug)]
 pub(super) struct OffsetsLog {
     topics: Arc<Topics>,
     clock: Arc<dyn Clock>,
     topic: InternalTopic,
     durability: Durability,
-    /// Partitions that could not be replayed: their groups get the error.
+    /// The partitions that could not be replayed. Their groups fail with the stored error.
     failed: HashMap<i32, Error>,
 }
 
@@ -46,15 +47,15 @@ impl OffsetsLog {
         OffsetsLog { topics, clock, topic, durability, failed: HashMap::new() }
     }
 
-    /// Hands every record to `apply`, with its timestamp, each partition's in order, but for those that were part of an aborted
-    /// or open transaction. Returns the offsets in the open transactions of the `resumed` producers.
+    /// Passes each record and its timestamp to `apply`, in log order within each partition. Records of aborted and open
+    /// transactions are skipped. Returns the offsets in the open transactions of the `resumed` producers.
     ///
-    /// A partition that is damaged keeps the others from nothing.
+    /// A corrupt partition fails only its own groups. The other partitions still load.
     ///
     /// # Errors
     ///
-    /// Why something could not be read that the next open can read. Nothing may be appended anywhere before that: committed
-    /// offsets behind what a crash has left could not be told from others any more.
+    /// A read error that the next open may not hit. Nothing may be appended to any topic before a successful replay,
+    /// because committed offsets that point past a tail lost in a crash could then no longer be detected.
     pub(super) fn replay(
         &mut self,
         resumed: &HashSet<i64>,
@@ -64,8 +65,8 @@ impl OffsetsLog {
         let Some(topic) = self.topic.existing_for_replay()? else { return Ok(pending) };
         for partition in topic.partitions() {
             if partition.log().is_ok_and(|log| log.unstable_producers().iter().any(|id| !resumed.contains(id))) {
-                let reason = "a transaction with offsets could not be ended when the broker was opened, and nobody knows \
-                              whether they count: see to what was reported, and open it again";
+                let reason = "a transaction with offset commits could not be ended when the broker was opened, so it is \
+                 unknown whether they are valid: fix the error that was logged, and reopen the broker";
                 self.failed.insert(partition.name().partition(), Error::storage(reason).in_partition(partition.name()));
             }
             let replayed =
@@ -88,25 +89,26 @@ impl OffsetsLog {
         self.failed.is_empty() && self.topic.existing().is_ok()
     }
 
-    /// Gives the topic the settings that this version would make it with: it may come from another one, or from Kafka.
+    /// Resets the topic's configuration to the one that this version would create it with. The topic may come from
+    /// another version or from Kafka.
     pub(super) fn correct_settings(&self) {
         let Ok(Some(topic)) = self.topic.existing() else { return };
         let segment_bytes = topic.config().get_segment_bytes();
-        let has_grown = u64::try_from(topic.config().get_max_message_bytes()) == Ok(segment_bytes); // see `make_room`
+        let has_grown = u64::try_from(topic.config().get_max_message_bytes()) == Ok(segment_bytes); // see `ensure_record_fits`
         let segment_bytes = if has_grown { segment_bytes } else { SEGMENT_BYTES };
         self.topic.apply_other_config(&topic_config(self.durability, segment_bytes));
     }
 
-    /// The partition that has the records of `group`, made if there is none.
+    /// Returns the partition that stores the records of `group`, creating it if necessary.
     pub(super) fn partition(&self, group: &str) -> Result<Arc<Partition>> {
         self.existing_partition(group)?.map_or_else(|| self.topic.partition_for(group), Ok)
     }
 
-    /// The partition that has the records of `group`; `None` while it has none, and neither has any group beside it.
+    /// Returns the partition that stores the records of `group`, or `None` if that partition has not been created yet.
     ///
     /// # Errors
     ///
-    /// Why nobody knows what it has recorded.
+    /// Fails if the topic is unavailable or the partition could not be replayed.
     pub(super) fn existing_partition(&self, group: &str) -> Result<Option<Arc<Partition>>> {
         let Some(topic) = self.topic.existing()? else { return Ok(None) };
         Ok(Some(self.place_of(group, &topic)?).filter(|partition| partition.is_made()))
@@ -120,24 +122,27 @@ impl OffsetsLog {
         }
     }
 
-    /// Has the topic take a record of `len` bytes, which may be more than it was made for.
+    /// Raises the topic's segment and batch size limits, if necessary, so that a record of `len` bytes fits.
     ///
-    /// The caller holds no lock: whoever alters a topic waits for those who delete one, and they wait for the groups.
+    /// The caller must not hold a lock. Altering a topic waits for topic deletions, which wait for the coordinator's
+    /// lock.
     pub(super) fn make_room(&self, len: usize) -> Result<()> {
         if len <= BATCH_BYTES {
             return Ok(());
         }
         let Some(topic) = self.topic.existing()? else { return Ok(()) };
-        let wanted = (2 * len.min(RECORD_BYTES_MAX) as u64).next_power_of_two(); // so that it is not altered for each member
+        let wanted = (2 * len.min(RECORD_BYTES_MAX) as u64).next_power_of_two(); // leave headroom, so that not every new member alters the topic
         if topic.config().get_segment_bytes() < wanted {
             self.topics.alter(OFFSETS_TOPIC, topic_config(self.durability, wanted))?;
         }
         Ok(())
     }
 
-    /// Appends records, all of which belong into `partition`, in as many batches as they need. The end of each batch, and
-    /// the error that kept the rest from being appended; the caller sees to a sync, if it needs one, when it holds no lock,
-    /// and then [wakes](Partition::wake_waiters) those who wait.
+    /// Appends `records`, which must all belong to `partition`, in as many batches as they need. Returns the offset of
+    /// each appended record, and the error that stopped the rest, if any.
+    ///
+    /// Does not sync. After releasing its locks, the caller syncs if it needs to, and then
+    /// [wakes](Partition::wake_waiters) the partition's waiters.
     pub(super) fn append(
         &self,
         partition: &Arc<Partition>,
@@ -147,7 +152,7 @@ impl OffsetsLog {
         self.append_for(None, partition, records, synced_by_caller)
     }
 
-    /// As [`append`](OffsetsLog::append), in the transaction of a producer, if there is one.
+    /// Like [`append`](OffsetsLog::append), but inside the transaction of `producer` if one is given.
     pub(super) fn append_for(
         &self,
         producer: Option<ProducerEpoch>,
@@ -188,13 +193,13 @@ impl OffsetsLog {
         for record in records {
             key.clear();
             value.clear();
-            let has_value = record
-                .encode(&mut key, &mut value)
-                .map_err(|unwritable| Error::illegal_argument(format!("the group cannot be recorded: {unwritable}")))?;
+            let has_value = record.encode(&mut key, &mut value).map_err(|unwritable| {
+                Error::illegal_argument(format!("cannot encode the group's record: {unwritable}"))
+            })?;
             batch.push(now, Some(&key), has_value.then_some(value.as_slice()), std::iter::empty());
         }
         if let Some(producer) = producer {
-            batch.set_producer(producer.id, producer.epoch, 0); // always 0, as in Kafka
+            batch.set_producer(producer.id, producer.epoch, 0); // the base sequence is always 0, as in Kafka
             batch.set_transactional(true);
         }
         let batch = batch.finish(Compression::None, None).map_err(|malformed| {
@@ -221,11 +226,11 @@ fn topic_config(durability: Durability, segment_bytes: u64) -> TopicConfig {
     }
 }
 
-/// Hands the records of a partition to `apply`, until what they say is what the partition says at one moment, also while
-/// another process writes it.
+/// Passes the records of a partition to `apply`, until they add up to a consistent snapshot, even while another process
+/// writes to it.
 ///
-/// Compaction takes the last record of a key that was there when the reading began, once a newer one is there. So it goes on until
-/// what is left lies in the active segment alone, which compaction leaves as it is.
+/// Compaction can remove a key's record before the reader gets there, if a newer record was appended after the read
+/// started. So this repeats until a pass lies entirely in the active segment, which compaction does not touch.
 pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRecord, Timestamp)) -> Result<()> {
     let (mut offset, mut began) = (partition.log_start()?, None);
     loop {
@@ -304,9 +309,9 @@ mod tests {
     use crate::broker::{Broker, ReadOnlyBroker};
     use crate::types::TopicPartition;
 
-    /// A reader that has begun would otherwise find neither the commit that was there nor the one that has replaced it.
+    /// Without the extra pass, a reader would find neither the compacted commit nor the one that replaced it.
     #[test]
-    fn what_compaction_takes_from_a_reader_is_found_behind() {
+    fn replay_finds_a_commit_that_is_compacted_and_replaced_during_the_read() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open_with(dir.path(), BrokerConfig::new().offsets_topic_num_partitions(1)).unwrap();
         broker.create_topic("t", 200, TopicConfig::new()).unwrap();
@@ -314,7 +319,7 @@ mod tests {
             let offsets: Vec<_> = (0..count).map(|number| (TopicPartition::new("t", number), offset.into())).collect();
             broker.alter_group_offsets(group, &offsets).unwrap();
         };
-        commit("first", 200, 0); // more than is read at a time
+        commit("first", 200, 0); // more than one fetch returns
         commit("g", 1, 7);
         commit("last", 200, 0);
         let reader = ReadOnlyBroker::open_with(dir.path(), BrokerConfig::new().fetch_max_bytes(1024)).unwrap();
@@ -326,8 +331,8 @@ mod tests {
             };
             if group == "first" && partition == 0 {
                 commit("g", 1, 8);
-                (0..150).for_each(|offset| commit("others", 200, offset)); // rolls
-                broker.compact_now().unwrap(); // or the background has been there
+                (0..150).for_each(|offset| commit("others", 200, offset)); // enough to roll the segment
+                broker.compact_now().unwrap(); // the background cleaner may have done this already
             } else if group == "g" {
                 found.push(committed.offset);
             }

@@ -1,4 +1,4 @@
-//! What a group has written, on its way to being durable.
+//! Offset commits that have been appended but have not taken effect yet.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,12 +10,13 @@ use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
 use crate::types::{Offset, TopicPartition};
 
-/// Commits that are in the log, or may be, and do not count yet: by partition of the topic, in the order of its log. Where a
-/// log has failed they stay: the next open finds out about them.
+/// Offset commits that are in the log, or may be, but are not durable yet. They are queued in log order for each
+/// partition of `__consumer_offsets`. If a log has failed, its commits stay queued, and the next open determines
+/// whether they were stored.
 #[derive(Debug, Default)]
 pub(super) struct Unsettled {
     queues: BTreeMap<i32, Queue>,
-    /// Those that wait for the end of a transaction, and not for a sync.
+    /// Commits that wait for their transaction to end instead of for a sync.
     pub(super) pending: Pending,
 }
 
@@ -26,8 +27,10 @@ struct Queue {
 }
 
 impl Unsettled {
-    /// Takes note of records with these offsets, [`Offset::MAX`] for such as have failed. Those that count already go to
-    /// `machine` at once, as do all that say who is in a group: members get their answers when that is durable.
+    /// Registers appended records with their offsets. [`Offset::MAX`] marks a record whose append failed.
+    ///
+    /// Commits that are already durable are applied to `machine` immediately, and the rest are queued. Appended
+    /// membership records are always applied immediately, because the responses to members wait for durability instead.
     pub(super) fn push(
         &mut self,
         partition: &Arc<Partition>,
@@ -37,7 +40,7 @@ impl Unsettled {
     ) {
         let number = partition.name().partition();
         let is_first = !self.queues.contains_key(&number);
-        let settled = if is_first { settled_end(partition) } else { Offset::MIN }; // those before go first
+        let settled = if is_first { settled_end(partition) } else { Offset::MIN }; // earlier queued records must be applied first
         for (offset, record) in records {
             self.pending.supersede(&record);
             let is_commit = matches!(record, CoordinatorRecord::OffsetCommit { .. });
@@ -50,7 +53,7 @@ impl Unsettled {
         }
     }
 
-    /// Hands to `machine` what counts by now.
+    /// Applies the queued commits that have become durable to `machine`.
     pub(super) fn settle(&mut self, machine: &mut GroupMachine, now: impl FnOnce() -> Now) {
         if self.queues.is_empty() {
             return;
@@ -67,7 +70,7 @@ impl Unsettled {
         });
     }
 
-    /// What `group` has committed that does not count yet, if there is anything.
+    /// Returns a handle that waits for the last queued commit of `group`, or `None` if it has none.
     pub(super) fn of_group(&self, group: &str) -> Option<PendingWrite> {
         let is_of_group =
             |record: &CoordinatorRecord| record.committed_partition().is_some_and(|(name, _)| name == group);
@@ -77,7 +80,7 @@ impl Unsettled {
         })
     }
 
-    /// Group and partition of each commit that is not settled.
+    /// Returns the group and partition of each commit that has not taken effect, including those in open transactions.
     pub(super) fn keys(&self) -> impl Iterator<Item = (&str, TopicPartition)> {
         let records = self.queues.values().flat_map(|queue| &queue.records);
         let pending = self.pending.keys().map(|(group, partition)| (group, partition.clone()));
@@ -85,7 +88,8 @@ impl Unsettled {
     }
 }
 
-/// End of what keeps the promise of the topic's durability.
+/// Returns the offset below which records meet the topic's durability setting, or `Offset::MIN` if the partition is
+/// offline.
 fn settled_end(partition: &Partition) -> Offset {
     partition.log().map_or(Offset::MIN, |log| log.high_watermark())
 }

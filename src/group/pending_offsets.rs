@@ -1,7 +1,7 @@
-//! Offsets that were committed in transactions which have not ended.
+//! Offsets that were committed in transactions that are still open.
 //!
-//! Of the records for one partition of one group, the last in the log counts that is in no transaction or in a committed one,
-//! whatever the order of the markers. A replay and compaction find the same.
+//! For one group and partition, the effective offset is the last record in the log that is either non-transactional or
+//! in a committed transaction. The order of the markers does not matter. Replay and compaction give the same result.
 
 use std::collections::HashMap;
 
@@ -9,12 +9,14 @@ use super::record::CoordinatorRecord;
 use crate::record::ProducerEpoch;
 use crate::types::TopicPartition;
 
-/// By group and partition: the producers and their records, in the order of the log.
+/// The offset commits of open transactions, by group and partition. Each list has producers and their records, in log
+/// order.
 #[derive(Debug, Default)]
 pub(super) struct Pending(HashMap<(String, TopicPartition), Vec<(ProducerEpoch, CoordinatorRecord)>>);
 
 impl Pending {
-    /// Takes note of a record that was appended in a producer's transaction.
+    /// Adds a record that was appended in a producer's transaction, replacing that producer's earlier one for the same
+    /// key.
     pub(super) fn add(&mut self, producer: ProducerEpoch, record: CoordinatorRecord) {
         let Some((group, partition)) = record.committed_partition() else { return };
         let records = self.0.entry((group.to_owned(), partition)).or_default();
@@ -22,7 +24,7 @@ impl Pending {
         records.push((producer, record));
     }
 
-    /// Takes note of a record that was appended in no transaction.
+    /// Drops the pending offsets that the non-transactional `record` supersedes.
     pub(super) fn supersede(&mut self, record: &CoordinatorRecord) {
         if !self.0.is_empty()
             && let Some((group, partition)) = record.committed_partition()
@@ -31,7 +33,7 @@ impl Pending {
         }
     }
 
-    /// Ends a producer's transaction. Returns the records that count from now on.
+    /// Ends a producer's transaction. Returns the records that take effect, which is none for an abort.
     pub(super) fn end(&mut self, producer_id: i64, commits: bool) -> Vec<CoordinatorRecord> {
         let mut counting = Vec::new();
         self.0.retain(|_, records| {
@@ -50,7 +52,7 @@ impl Pending {
         self.0.values().flatten()
     }
 
-    /// Group and partition of each.
+    /// Returns each group and partition that has a pending offset.
     pub(super) fn keys(&self) -> impl Iterator<Item = (&str, &TopicPartition)> {
         self.0.keys().map(|(group, partition)| (group.as_str(), partition))
     }

@@ -1,9 +1,9 @@
-//! What the members of a group tell each other by way of the coordinator, byte for byte as Kafka's consumers do: their
-//! subscriptions to the leader, and the leader's assignments to them.
+//! The consumer protocol embedded in classic groups: the subscriptions that members send to the leader, and the
+//! assignments that the leader sends back. The bytes are those of Kafka's `ConsumerProtocol`.
 //!
-//! Either is an i16 version and a body in the classic encoding.
+//! Both messages are an i16 version followed by a body in the classic encoding.
 //!
-//! | of | fields | versions |
+//! | message | fields | versions |
 //! |---|---|---|
 //! | subscription | topics: array of string; user data: nullable bytes | 0 and up |
 //! | | owned partitions: array of topic string and array of i32 | 1 and up |
@@ -11,35 +11,33 @@
 //! | | rack nullable string | 3 and up |
 //! | assignment | partitions: array of topic string and array of i32; user data: nullable bytes | 0 and up |
 //!
-//! Version 3 is written. Every version is read: what a later one than 3 adds comes behind what is known, and is passed over.
+//! Version 3 is written. Every version can be read: later versions only append fields, which are skipped.
 //!
-//! Other bytes are an error value, never a panic, and no count that they announce is allocated before its elements are there.
-//! Whether topics and partitions exist is not looked at. Rule: Kafka's ConsumerProtocol.
+//! Malformed input returns an error and never panics. Memory is allocated only for elements that are present, not for a
+//! declared count. Decoding does not check that topics and partitions exist.
 
 use crate::assignor::{read_partitions, write_partitions};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// What a member wants and has, for one assignor.
+/// A member's subscription and owned partitions, as sent for one assignor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subscription {
-    /// Written and read in ascending order.
+    /// The subscribed topics. They are sorted when encoded and when decoded.
     pub(crate) topics: Vec<Arc<str>>,
-    /// For the assignor.
+    /// Opaque data for the assignor.
     pub(crate) user_data: Option<Vec<u8>>,
-    /// Written in ascending order.
+    /// The partitions that the member owns. They are sorted when encoded.
     pub(crate) owned_partitions: Vec<TopicPartition>,
-    /// That in which the partitions were assigned.
+    /// The generation in which `owned_partitions` were assigned.
     pub(crate) generation: Option<i32>,
-    /// Not empty.
+    /// The member's rack. An empty string decodes as `None`.
     pub(crate) rack: Option<String>,
 }
 
 impl Subscription {
-    /// # Errors
-    ///
-    /// A topic or the rack has more than 32767 bytes.
+    /// Encodes the subscription in version 3. Fails if a topic name or the rack is longer than 32767 bytes.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, TooLong> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes, Encoding::Classic);
@@ -55,9 +53,7 @@ impl Subscription {
         Ok(bytes)
     }
 
-    /// # Errors
-    ///
-    /// The bytes end too early, or something in them cannot be.
+    /// Decodes a subscription of any version. Fails if the bytes are truncated or malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let version = read_version(&mut reader)?;
@@ -80,19 +76,17 @@ impl Subscription {
     }
 }
 
-/// What a member gets.
+/// The assignment that the leader sends to one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Assignment {
-    /// Written in ascending order.
+    /// The assigned partitions. They are sorted when encoded.
     pub(crate) partitions: Vec<TopicPartition>,
-    /// From the assignor.
+    /// Opaque data from the assignor.
     pub(crate) user_data: Option<Vec<u8>>,
 }
 
 impl Assignment {
-    /// # Errors
-    ///
-    /// A topic has more than 32767 bytes.
+    /// Encodes the assignment in version 3. Fails if a topic name is longer than 32767 bytes.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, TooLong> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes, Encoding::Classic);
@@ -102,9 +96,7 @@ impl Assignment {
         Ok(bytes)
     }
 
-    /// # Errors
-    ///
-    /// The bytes end too early, or something in them cannot be.
+    /// Decodes an assignment of any version. Fails if the bytes are truncated or malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         read_version(&mut reader)?;
@@ -120,7 +112,7 @@ fn read_version(reader: &mut Reader<'_>) -> Result<i16, Malformed> {
     }
 }
 
-/// The one that is written.
+/// The version in which subscriptions and assignments are written.
 const VERSION: i16 = 3;
 
 #[cfg(test)]
@@ -131,13 +123,14 @@ mod tests {
 
     use super::*;
 
-    /// Kafka's ConsumerProtocol wrote it: topics s and t, user data 9, partitions s-4, t-0 and t-1, generation 7, rack r.
+    /// Written by Kafka's `ConsumerProtocol`: topics s and t, user data 9, partitions s-4, t-0 and t-1, generation 7,
+    /// rack r.
     const SUBSCRIPTION: [u8; 54] = [
         0, 3, 0, 0, 0, 2, 0, 1, b's', 0, 1, b't', 0, 0, 0, 1, 9, 0, 0, 0, 2, 0, 1, b's', 0, 0, 0, 1, 0, 0, 0, 4, 0, 1,
         b't', 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 7, 0, 1, b'r',
     ];
 
-    /// As above, t-0 and t-1 without user data.
+    /// Written by Kafka's `ConsumerProtocol`: partitions t-0 and t-1, without user data.
     const ASSIGNMENT: [u8; 25] =
         [0, 3, 0, 0, 0, 1, 0, 1, b't', 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff];
 
@@ -156,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn subscriptions_have_kafkas_bytes_in_whatever_order_they_are_given() {
+    fn subscription_encoding_matches_kafka_regardless_of_input_order() {
         assert_eq!(subscription().encode().unwrap(), SUBSCRIPTION);
         let mut other_order = subscription();
         other_order.topics.reverse();
@@ -166,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn assignments_have_kafkas_bytes() {
+    fn assignment_encoding_matches_kafka() {
         let assignment = Assignment { partitions: partitions(&[("t", 0), ("t", 1)]), user_data: None };
         assert_eq!(assignment.encode().unwrap(), ASSIGNMENT);
         for version in [0, 1, 3, 0x7f] {
@@ -177,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn each_version_of_a_subscription_adds_a_field() {
+    fn older_subscription_versions_decode_without_the_later_fields() {
         let mut expected = subscription();
         for (version, len) in [(3, 54), (2, 51), (1, 47), (0, 17)] {
             match version {
@@ -190,7 +183,7 @@ mod tests {
             bytes[1] = version;
             assert_eq!(Subscription::decode(&bytes), Ok(expected.clone()), "version {version}");
             bytes.pop();
-            assert!(Subscription::decode(&bytes).is_err(), "version {version} is cut");
+            assert!(Subscription::decode(&bytes).is_err(), "truncated version {version} must not decode");
         }
         let v1 = [0, 1, 0, 0, 0, 1, 0, 1, b't', 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
         let expected = Subscription { topics: vec!["t".into()], ..Subscription::default() };
@@ -198,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_version_adds_is_passed_over() {
+    fn fields_of_later_versions_are_skipped() {
         let mut bytes = SUBSCRIPTION.to_vec();
         bytes[..2].copy_from_slice(&i16::MAX.to_be_bytes());
         bytes.extend([1, 2, 3]);
@@ -209,14 +202,14 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_count_is_not_believed() {
+    fn huge_declared_count_fails_without_allocating() {
         let endless = [0, 3, 0x7f, 0xff, 0xff, 0xff, 0, 1, b't', 0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 1];
         assert_eq!(Assignment::decode(&endless), Err(Malformed::UnexpectedEnd { needed: 4, left: 0 }));
         assert!(Subscription::decode(&endless).is_err());
     }
 
     #[test]
-    fn a_name_that_is_too_long_is_refused() {
+    fn overlong_topic_or_rack_fails_to_encode() {
         let long = "x".repeat(32768);
         let too_long = TooLong { len: 32768, limit: 32767 };
         let assignment = Assignment { partitions: partitions(&[(&long, 0)]), user_data: None };
@@ -226,7 +219,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn subscriptions_make_the_round_trip(
+        fn subscriptions_round_trip(
             topics in proptest::collection::btree_set("[a-z]{1,3}", 0..4),
             user_data in option::of(vec(any::<u8>(), 0..9)),
             owned in proptest::collection::btree_set(("[a-z]{1,2}", any::<i32>()), 0..9),
@@ -240,9 +233,9 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(mut bytes in vec(prop_oneof![Just(0_u8), Just(1), any::<u8>()], 0..60)) {
+        fn decoding_random_bytes_does_not_panic(mut bytes in vec(prop_oneof![Just(0_u8), Just(1), any::<u8>()], 0..60)) {
             let _ = (Subscription::decode(&bytes), Assignment::decode(&bytes));
-            // A version that exists, so that more is read.
+            // Use a valid version, so that decoding reaches the body.
             bytes.splice(..bytes.len().min(2), [0, 3]);
             let _ = (Subscription::decode(&bytes), Assignment::decode(&bytes));
         }

@@ -1,4 +1,4 @@
-//! Groups of a directory that another process has open, as their topic has them.
+//! Read-only access to the groups of a directory that another process has open, by replaying `__consumer_offsets`.
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
@@ -16,7 +16,7 @@ use crate::sync::Arc;
 use crate::topic::{OFFSETS_TOPIC, Partition, TopicPlace, partition_for_group};
 use crate::types::TopicPartition;
 
-/// What was recorded of groups when they were read. Members are there as long as nothing says that they have left.
+/// A snapshot of the groups in `__consumer_offsets`. A member is listed until a record shows that it has left.
 #[derive(Debug)]
 pub(crate) struct RecordedGroups<'p> {
     place: &'p TopicPlace,
@@ -24,16 +24,12 @@ pub(crate) struct RecordedGroups<'p> {
 }
 
 impl<'p> RecordedGroups<'p> {
-    /// Reads what is recorded of all groups.
-    ///
-    /// # Errors
-    ///
-    /// Why some of it cannot be read.
+    /// Reads all groups. Fails if any partition of `__consumer_offsets` cannot be read.
     pub(crate) fn read_all(place: &'p TopicPlace) -> Result<Self> {
         Self::read(place, |count| 0..count)
     }
 
-    /// Reads what is recorded of one group, and of others that have their records beside it.
+    /// Reads the partition of `__consumer_offsets` that stores `group`, including the other groups in it.
     pub(crate) fn read_one(place: &'p TopicPlace, group: &str) -> Result<Self> {
         Self::read(place, |count| {
             let number = partition_for_group(group, count);
@@ -59,13 +55,13 @@ impl<'p> RecordedGroups<'p> {
         Ok(RecordedGroups { place, machine })
     }
 
-    /// The groups, by name.
+    /// Returns the groups, sorted by name.
     pub(crate) fn list(&self) -> Vec<GroupListing> {
         let names = self.machine.names();
         names.iter().filter_map(|name| Some(as_recorded(listing(name, self.machine.group(name)?)))).collect()
     }
 
-    /// One group, and how far it has come.
+    /// Describes one group, with its members and offsets.
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
         let group = self.machine.group(name).ok_or_else(|| unknown(name))?;
         let names = LazyCell::new(|| self.place.names_by_id().unwrap_or_default());
@@ -77,7 +73,7 @@ impl<'p> RecordedGroups<'p> {
         Ok(description)
     }
 
-    /// All groups but share groups. Each partition is looked at once, however many groups read it.
+    /// Describes all groups except share groups. Each partition is opened once, however many groups read it.
     pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
         let names = LazyCell::new(|| self.place.names_by_id().unwrap_or_default());
         let mut opened: HashMap<TopicPartition, Result<Arc<Partition>>> = HashMap::new();
@@ -93,17 +89,17 @@ impl<'p> RecordedGroups<'p> {
         described.collect()
     }
 
-    /// The names of all share groups.
+    /// Returns the names of all share groups.
     pub(crate) fn share_groups(&self) -> Vec<String> {
         let listed = self.list().into_iter().filter(|listing| listing.protocol_type == SHARE_PROTOCOL_TYPE);
         listed.map(|listing| listing.group).collect()
     }
 
-    /// What is recorded of the partitions that a share group has state for.
+    /// Returns the topics and partitions for which a share group has state.
     ///
     /// # Errors
     ///
-    /// `GroupIdNotFound` if it is none.
+    /// `GroupIdNotFound` if `name` is not a share group.
     pub(crate) fn shared_topics(&self, name: &str) -> Result<&[SharedTopic]> {
         match self.machine.group(name).map(|group| &group.kind) {
             Some(Kind::Share(group)) => Ok(group.shared_topics()),
@@ -112,7 +108,7 @@ impl<'p> RecordedGroups<'p> {
     }
 }
 
-/// Members of share groups are not recorded.
+/// Sets the state of a share group to `Unknown`, because its members are not stored in the log.
 fn as_recorded(listing: GroupListing) -> GroupListing {
     let state = if listing.protocol_type == SHARE_PROTOCOL_TYPE { GroupState::Unknown } else { listing.state };
     GroupListing { state, ..listing }

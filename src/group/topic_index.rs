@@ -1,32 +1,33 @@
-//! Which groups have committed for a topic.
+//! An index from topics to the groups that use them.
 
 use std::collections::HashMap;
 
-/// By topic, how many of its partitions each group has committed for: a topic that is deleted concerns few of them.
+/// A reference count for each topic and group, such as the number of partitions with a committed offset. It avoids
+/// scanning all groups when a topic is created or deleted.
 #[derive(Debug, Default)]
 pub(super) struct Readers(HashMap<String, HashMap<String, usize>>);
 
 impl Readers {
-    /// The groups that have committed for `topic`.
+    /// Returns the groups that have a reference to `topic`.
     pub(super) fn of(&self, topic: &str) -> impl Iterator<Item = &str> {
         self.0.get(topic).into_iter().flat_map(|groups| groups.keys().map(String::as_str))
     }
 
-    /// All topics that groups have committed for.
+    /// Returns all topics that any group has a reference to.
     pub(super) fn topics(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
     }
 
-    /// `group` has committed for one more partition of `topic`.
+    /// Adds one reference from `group` to `topic`.
     pub(super) fn add(&mut self, topic: &str, group: &str) {
         *self.0.entry(topic.to_owned()).or_default().entry(group.to_owned()).or_default() += 1;
     }
 
-    /// What `group` has committed for a partition of `topic` is forgotten.
+    /// Removes one reference from `group` to `topic`, and drops entries that reach zero.
     pub(super) fn remove(&mut self, topic: &str, group: &str) {
         let Some(groups) = self.0.get_mut(topic) else { return };
         if let Some(count) = groups.get_mut(group) {
-            *count -= 1; // added when it came
+            *count -= 1; // cannot underflow: entries are removed at zero
             if *count == 0 {
                 groups.remove(group);
             }
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_there_as_long_as_it_has_a_partition() {
+    fn group_is_listed_until_its_last_reference_is_removed() {
         let mut readers = Readers::default();
         readers.add("t", "g");
         readers.add("t", "g");

@@ -1,4 +1,4 @@
-//! The topic `__transaction_state`: where an id has its records, and how they get there.
+//! The coordinator's access to `__transaction_state`: locating an id's partition, appending state records, and replay.
 
 use std::collections::HashMap;
 
@@ -13,26 +13,28 @@ use crate::sync::Arc;
 use crate::topic::{self, InternalTopic, Partition, Replay, TRANSACTION_STATE_TOPIC, Topics};
 use crate::types::{Durability, Offset};
 
-/// As in Kafka. Only those are made that are needed.
+/// The partition count of the topic, as in Kafka. Each partition is created when it is first needed.
 const PARTITIONS: i32 = 50;
 
-/// The smallest there are: the active segment is never compacted, and every open reads it.
+/// The segment size of the topic. It is the minimum, because the active segment is never compacted and every open reads
+/// it.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// More than a batch takes beside the id and the value, with the header that an abort can add.
+/// An upper bound on the bytes of a batch besides the id and the value, including the header that an abort can add.
 const OVERHEAD_MAX: usize = 256;
 
-/// The partition that has the records of `id`, made if there is none. The caller holds no lock.
+/// Returns the partition that stores the records of `id`, creating it if necessary. The caller must not hold a lock.
 pub(super) fn partition_of(topics: &Arc<Topics>, id: &str) -> Result<Arc<Partition>> {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(SEGMENT_BYTES);
     InternalTopic::on_demand(topics, TRANSACTION_STATE_TOPIC, PARTITIONS, config).partition_for(id)
 }
 
-/// Appends what is known of `id`, or that it is forgotten. Returns the offset behind the record. It is synced with the next step
-/// that has to be durable.
+/// Appends the state record of `id`, or a tombstone if `metadata` is `None`. Returns the offset after the record. Does
+/// not sync: the next step that must be durable does.
 pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&TransactionMetadata>) -> Result<Offset> {
-    let unwritable =
-        |why: &dyn std::fmt::Display| Error::illegal_argument(format!("the transaction cannot be recorded: {why}"));
+    let unwritable = |why: &dyn std::fmt::Display| {
+        Error::illegal_argument(format!("cannot encode the transaction's state record: {why}"))
+    };
     let key = encode_key(id).map_err(|why| unwritable(&why))?;
     let value = metadata.map(TransactionMetadata::encode).transpose().map_err(|why| unwritable(&why))?;
     let former = metadata.and_then(|metadata| metadata.former).map(encode_former);
@@ -47,14 +49,16 @@ pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&Tra
     Ok(partition.append(batch, Durability::Os, metadata.is_some())?.end)
 }
 
-/// Refuses a transaction whose end could not be recorded.
+/// Fails if the transaction has so many partitions that its state record would exceed the maximum batch size.
 pub(super) fn check_room(partition: &Partition, id: &str, metadata: &TransactionMetadata) -> Result<()> {
     let limit = batch_len_max(partition)?;
     if metadata.encode().is_ok_and(|value| OVERHEAD_MAX + id.len() + value.len() <= limit) {
         return Ok(());
     }
-    let reason =
-        format!("the names of a transaction's partitions take more than {limit} bytes: use several transactions");
+    let reason = format!(
+        "the transaction has too many partitions: their names take more than {limit} bytes, so use several \
+         transactions"
+    );
     Err(Error::illegal_argument(reason))
 }
 
@@ -63,7 +67,7 @@ fn batch_len_max(partition: &Partition) -> Result<usize> {
     Ok(config.get_max_message_bytes().min(usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX)))
 }
 
-/// What a partition says of each id.
+/// Replays a partition, and returns the latest metadata of each transactional id in it.
 pub(super) fn replay(partition: &Partition) -> Result<HashMap<String, TransactionMetadata>> {
     let mut transactions = ReplayedTransactions(HashMap::new());
     topic::replay(partition, &mut 0, &mut transactions)?;
@@ -84,7 +88,9 @@ impl Replay for ReplayedTransactions {
             return Ok(());
         };
         let metadata = TransactionMetadata::decode(value).map_err(|why| why.to_string())?;
-        let metadata = metadata.ok_or("the record of a transaction is of a newer version")?;
+        let metadata = metadata.ok_or(
+            "the transaction state record has an unknown version or state; a newer version may have written it",
+        )?;
         let header = |name| record.headers().get(name)?.value();
         let former = header(FORMER).and_then(decode_former);
         let acknowledged =

@@ -110,7 +110,7 @@ impl Default for BrokerConfig {
     }
 }
 
-/// What happens to a record that would make the data directory exceed `store.max.bytes`.
+/// The policy for a record that would make the data directory exceed `store.max.bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum StoreFullPolicy {

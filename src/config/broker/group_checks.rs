@@ -1,7 +1,7 @@
 //! Validation of the broker's group settings against each other.
 
 use super::settings::BrokerConfig;
-use crate::config::keys::{Value, invalid, whole_millis};
+use crate::config::keys::{SettingValue, invalid, whole_millis};
 use crate::error::Result;
 
 /// The maximum length, in bytes, of the metadata string in an offset commit record.
@@ -53,7 +53,7 @@ impl BrokerConfig {
 }
 
 /// A comma-separated list of names.
-impl Value for Vec<String> {
+impl SettingValue for Vec<String> {
     fn to_text(&self) -> Option<String> {
         Some(self.join(","))
     }

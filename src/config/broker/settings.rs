@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::config::StoreFullPolicy;
 use super::group_checks::{ASSIGNORS, are_assignors};
 use crate::config::keys::{
-    ByteRate, I32_MAX, Key, Limit, Ratio, Value, accepts, holds, is_count, is_int_millis, is_some_millis, settings,
+    ByteRate, I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_some_millis,
+    satisfies, settings,
 };
 use crate::config::topic::config::in_whole_millis;
 use crate::types::{Durability, ReadMode};
@@ -560,10 +561,10 @@ settings! {
         "store.full.policy" in "refuse, block or drop-oldest";
         store_full_policy: StoreFullPolicy = StoreFullPolicy::Refuse;
         fn store_full_policy(policy: StoreFullPolicy) = policy, get_store_full_policy;
-    } and Key {
+    } and SettingKey {
         name: "group.consumer.migration.policy",
         range: "disabled, because groups cannot change their protocol in this version",
-        instead: "another key: the nearest is group.consumer.migration.policy",
+        typo_hint: "another key: the nearest is group.consumer.migration.policy",
         get: |_| Some("disabled".to_owned()),
         set: |_, text| text.eq_ignore_ascii_case("disabled"),
         accepts: |_| true,

@@ -1,7 +1,7 @@
 //! The values of `partition.assignment.strategy`.
 
 use crate::client::{PartitionAssignor, RebalanceProtocol};
-use crate::config::keys::Value;
+use crate::config::keys::SettingValue;
 use crate::sync::Arc;
 
 /// A strategy for assigning the partitions of a group's topics to its members: a built-in one, or a custom assignor.
@@ -93,7 +93,7 @@ pub(super) fn common_protocol(strategies: &[AssignmentStrategy]) -> Option<Rebal
 
 /// A comma-separated list of built-in strategies. A list with a custom assignor has no text form. As in Kafka,
 /// duplicates are ignored.
-impl Value for Vec<AssignmentStrategy> {
+impl SettingValue for Vec<AssignmentStrategy> {
     fn to_text(&self) -> Option<String> {
         let is_custom = |strategy| matches!(strategy, &AssignmentStrategy::Custom(_));
         if self.iter().any(is_custom) { None } else { Some(names(self)) }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::config::keys::Value;
+use crate::config::keys::SettingValue;
 
 /// Where a consumer starts reading a partition if its group has no committed offset, or if the records at its position
 /// have been deleted.
@@ -59,7 +59,7 @@ impl fmt::Display for AutoOffsetReset {
     }
 }
 
-impl Value for AutoOffsetReset {
+impl SettingValue for AutoOffsetReset {
     fn to_text(&self) -> Option<String> {
         Some(self.to_string())
     }

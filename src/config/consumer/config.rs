@@ -7,7 +7,7 @@ use super::group_protocol::GroupProtocol;
 use super::settings::{CONSUMER, CONSUMER_KEYS, ConsumerConfig};
 use crate::client::{ConsumerInterceptor, RebalanceProtocol};
 use crate::config::keys::client::{NAME_LEN_MAX, UnknownKey};
-use crate::config::keys::{self, Value, invalid, whole_millis};
+use crate::config::keys::{self, SettingValue, invalid, whole_millis};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 

@@ -8,7 +8,9 @@ use super::group_protocol::GroupProtocol;
 use super::isolation_level::IsolationLevel;
 use crate::client::ConsumerInterceptor;
 use crate::config::keys::client::{ClientKeys, OtherProperties, is_name};
-use crate::config::keys::{I32_MAX, Key, Value, accepts, holds, is_count, is_int_millis, is_some_millis, settings};
+use crate::config::keys::{
+    I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_some_millis, satisfies, settings,
+};
 use crate::config::topic::config::in_whole_millis;
 #[cfg(doc)]
 use crate::error::ErrorKind;

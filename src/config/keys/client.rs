@@ -7,7 +7,7 @@
 use std::fmt;
 
 use super::other::{is_bool, is_in};
-use crate::config::keys::{self, I32_MAX, Key, invalid};
+use crate::config::keys::{self, I32_MAX, SettingKey, invalid};
 use crate::error::Result;
 
 /// A key in the properties of a [`ProducerConfig`](crate::ProducerConfig) or a
@@ -75,7 +75,7 @@ pub(in crate::config) struct ClientKeys<C: 'static> {
     /// The kind of client, for messages, such as `producer` or `consumer`.
     pub(in crate::config) client: &'static str,
     /// The keys that have a field, in the order of `to_properties`.
-    pub(in crate::config) fields: &'static [Key<C>],
+    pub(in crate::config) fields: &'static [SettingKey<C>],
     /// The keys among `fields` that have no effect with a local broker.
     pub(in crate::config) no_effect: &'static [&'static str],
     /// The keys that name Java classes, each with a hint about what to use instead.

@@ -28,13 +28,13 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::types::{Compression, Durability, OnCorruption, ReadMode, TimestampType};
 
 /// One key of the configuration struct `C`.
-pub(super) struct Key<C: 'static> {
+pub(super) struct SettingKey<C: 'static> {
     /// The key's name, as in Kafka.
     pub(super) name: &'static str,
     /// The accepted values, as an error shows them after "expected".
     pub(super) range: &'static str,
     /// The `expected` text of the error for an unknown key that looks like a typo of this one.
-    pub(super) instead: &'static str,
+    pub(super) typo_hint: &'static str,
     /// Formats the value as text. Returns `None` if the key is not set.
     pub(super) get: fn(&C) -> Option<String>,
     /// Parses and stores the value. Returns false, and changes nothing, if the text is not of the key's type.
@@ -76,13 +76,13 @@ macro_rules! settings {
         }
 
         /// The keys, in the order of `to_properties`.
-        pub(in crate::config) const $table: &[Key<$config>] = &[
-            $(Key {
+        pub(in crate::config) const $table: &[SettingKey<$config>] = &[
+            $(SettingKey {
                 name: $key,
                 range: $range,
-                instead: concat!("another key: the nearest is ", $key),
+                typo_hint: concat!("another key: the nearest is ", $key),
                 get: |config| config.$field.to_text(),
-                set: |config, text| Value::from_text(text).map(|value| config.$field = value).is_some(),
+                set: |config, text| SettingValue::from_text(text).map(|value| config.$field = value).is_some(),
                 accepts: accepts!($field $(, $accepts)?),
             },)*
             $($row)?
@@ -123,13 +123,13 @@ macro_rules! accepts {
         |_| true
     };
     ($field:ident, $accepts:expr) => {
-        |config| holds(&config.$field, $accepts)
+        |config| satisfies(&config.$field, $accepts)
     };
 }
 pub(super) use accepts;
 
 /// Applies `rule` to `value`. Passing the closure through this function lets the compiler infer its argument type.
-pub(super) fn holds<T>(value: &T, rule: impl Fn(&T) -> bool) -> bool {
+pub(super) fn satisfies<T>(value: &T, rule: impl Fn(&T) -> bool) -> bool {
     rule(value)
 }
 
@@ -153,7 +153,7 @@ pub(super) fn is_some_millis(time: &Duration) -> bool {
 
 /// Applies the `properties` of a topic or a broker to `config`. Ranges are checked later, by [`check`].
 pub(super) fn read<'a, C>(
-    table: &'static [Key<C>],
+    table: &'static [SettingKey<C>],
     others: &'static OtherKeys,
     config: &mut C,
     properties: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -163,7 +163,7 @@ pub(super) fn read<'a, C>(
             continue;
         }
         let Some(key) = others.find(name) else {
-            let near = nearest(table.iter().map(|key| (key.name, key.instead)), name);
+            let near = nearest(table.iter().map(|key| (key.name, key.typo_hint)), name);
             return Err(invalid(name, text, near.unwrap_or_else(|| (others.unknown)(name))));
         };
         if !(key.accepts)(text) {
@@ -184,18 +184,18 @@ pub(super) fn as_typed<'a>(
 }
 
 /// Applies one property to `config`. Returns false if the table has no such key.
-pub(super) fn read_one<C>(table: &'static [Key<C>], config: &mut C, name: &str, text: &str) -> Result<bool> {
+pub(super) fn read_one<C>(table: &'static [SettingKey<C>], config: &mut C, name: &str, text: &str) -> Result<bool> {
     let Some(key) = table.iter().find(|key| key.name == name) else { return Ok(false) };
     if (key.set)(config, text) { Ok(true) } else { Err(invalid(name, text, key.range)) }
 }
 
 /// Returns all keys that are set, with their values, in table order.
-pub(super) fn write<C>(table: &'static [Key<C>], config: &C) -> Vec<(&'static str, String)> {
+pub(super) fn write<C>(table: &'static [SettingKey<C>], config: &C) -> Vec<(&'static str, String)> {
     table.iter().filter_map(|key| Some((key.name, (key.get)(config)?))).collect()
 }
 
 /// Fails on the first value, in table order, that is out of range.
-pub(super) fn check<C>(table: &'static [Key<C>], config: &C) -> Result<()> {
+pub(super) fn check<C>(table: &'static [SettingKey<C>], config: &C) -> Result<()> {
     match table.iter().find(|key| !(key.accepts)(config)) {
         None => Ok(()),
         Some(key) => Err(invalid(key.name, &(key.get)(config).unwrap_or_default(), key.range)),
@@ -220,17 +220,17 @@ pub(super) fn whole_millis(time: Duration) -> i64 {
 }
 
 /// A setting's value that can be converted to and from Kafka's text format.
-pub(super) trait Value: Sized {
+pub(super) trait SettingValue: Sized {
     /// Formats the value. Returns `None` if it is not set.
     fn to_text(&self) -> Option<String>;
     /// Parses a value. Returns `None` if the text is not valid for the type.
     fn from_text(text: &str) -> Option<Self>;
 }
 
-/// Implements [`Value`] with the type's `Display` and `FromStr`.
+/// Implements [`SettingValue`] with the type's `Display` and `FromStr`.
 macro_rules! plain {
     ($($type:ty),+) => {$(
-        impl Value for $type {
+        impl SettingValue for $type {
             fn to_text(&self) -> Option<String> {
                 Some(self.to_string())
             }
@@ -245,7 +245,7 @@ macro_rules! plain {
 plain!(i32, u32, u64, usize, String);
 
 /// Parsing ignores case, like Kafka's `ConfigDef.parseType`.
-impl Value for bool {
+impl SettingValue for bool {
     fn to_text(&self) -> Option<String> {
         Some(self.to_string())
     }
@@ -256,9 +256,9 @@ impl Value for bool {
 }
 
 /// An optional value. `None` means that the key is not set.
-impl<T: Value> Value for Option<T> {
+impl<T: SettingValue> SettingValue for Option<T> {
     fn to_text(&self) -> Option<String> {
-        self.as_ref().and_then(Value::to_text)
+        self.as_ref().and_then(SettingValue::to_text)
     }
 
     fn from_text(text: &str) -> Option<Self> {
@@ -266,7 +266,7 @@ impl<T: Value> Value for Option<T> {
     }
 }
 
-impl Value for Duration {
+impl SettingValue for Duration {
     fn to_text(&self) -> Option<String> {
         Some(whole_millis(*self).to_string())
     }
@@ -281,9 +281,9 @@ impl Value for Duration {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limit<T>(pub(super) Option<T>);
 
-impl<T: Value> Value for Limit<T> {
+impl<T: SettingValue> SettingValue for Limit<T> {
     fn to_text(&self) -> Option<String> {
-        self.0.as_ref().map_or(Some("-1".to_owned()), Value::to_text)
+        self.0.as_ref().map_or(Some("-1".to_owned()), SettingValue::to_text)
     }
 
     fn from_text(text: &str) -> Option<Self> {
@@ -304,7 +304,7 @@ impl PartialEq for Ratio {
 
 impl Eq for Ratio {}
 
-impl Value for Ratio {
+impl SettingValue for Ratio {
     fn to_text(&self) -> Option<String> {
         Some(self.0.to_string())
     }
@@ -319,7 +319,7 @@ impl Value for Ratio {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ByteRate(pub(super) Option<u64>);
 
-impl Value for ByteRate {
+impl SettingValue for ByteRate {
     fn to_text(&self) -> Option<String> {
         Limit(self.0).to_text()
     }
@@ -333,10 +333,10 @@ impl Value for ByteRate {
     }
 }
 
-/// Implements [`Value`] for enums that have `name` and `from_name`.
+/// Implements [`SettingValue`] for enums that have `name` and `from_name`.
 macro_rules! named {
     ($($type:ty),+) => {$(
-        impl Value for $type {
+        impl SettingValue for $type {
             fn to_text(&self) -> Option<String> {
                 Some(self.name().to_owned())
             }

@@ -12,13 +12,13 @@ use crate::config::topic::settings::{TOPIC_KEYS, TopicConfig};
 
 /// The Kafka keys of a topic or a broker that have no field.
 pub(in crate::config) struct OtherKeys {
-    rows: &'static [OtherKey],
+    rows: &'static [IgnoredKey],
     /// Returns the `expected` text of the error for a key that is not in `rows` either.
     pub(in crate::config) unknown: fn(&str) -> &'static str,
 }
 
 /// A Kafka key that is recognized but has no field.
-pub(in crate::config) struct OtherKey {
+pub(in crate::config) struct IgnoredKey {
     /// The key's name. A trailing `*` matches all keys with that prefix.
     name: &'static str,
     /// The accepted values, as an error shows them after "expected".
@@ -31,31 +31,31 @@ pub(in crate::config) struct OtherKey {
 
 impl OtherKeys {
     /// Returns the row for the key `name`: an exact match, or else a prefix match.
-    pub(in crate::config) fn find(&self, name: &str) -> Option<&'static OtherKey> {
-        let begins = |key: &&OtherKey| key.name.strip_suffix('*').is_some_and(|begin| name.starts_with(begin));
+    pub(in crate::config) fn find(&self, name: &str) -> Option<&'static IgnoredKey> {
+        let begins = |key: &&IgnoredKey| key.name.strip_suffix('*').is_some_and(|begin| name.starts_with(begin));
         self.rows.iter().find(|key| key.name == name).or_else(|| self.rows.iter().find(begins))
     }
 }
 
-const fn other(name: &'static str, expected: &'static str, accepts: fn(&str) -> bool) -> OtherKey {
-    OtherKey { name, expected, accepts, reason: "there is one broker, and it is in this process" }
+const fn ignored_key(name: &'static str, expected: &'static str, accepts: fn(&str) -> bool) -> IgnoredKey {
+    IgnoredKey { name, expected, accepts, reason: "there is one broker, and it is in this process" }
 }
 
-const fn no_effect(name: &'static str) -> OtherKey {
-    other(name, "any text", |_| true)
+const fn no_effect(name: &'static str) -> IgnoredKey {
+    ignored_key(name, "any text", |_| true)
 }
 
-const fn no_effect_because(name: &'static str, reason: &'static str) -> OtherKey {
-    OtherKey { reason, ..no_effect(name) }
+const fn no_effect_because(name: &'static str, reason: &'static str) -> IgnoredKey {
+    IgnoredKey { reason, ..no_effect(name) }
 }
 
 /// Defines the row for one of Kafka's broker-wide topic defaults. The arguments are the key, a description of the
 /// harmless values, the [`TopicConfig`] setter to use for other values, and a predicate for the harmless values.
 macro_rules! for_topics {
     ($name:literal, $harmless:literal, $setter:literal, $accepts:expr) => {
-        OtherKey {
+        IgnoredKey {
             reason: concat!("each topic has its own TopicConfig::", $setter),
-            ..other(
+            ..ignored_key(
                 $name,
                 concat!(
                     $harmless,
@@ -71,25 +71,27 @@ macro_rules! for_topics {
 /// The topic keys without a field, from Kafka's `TopicConfig`.
 pub(in crate::config) const OTHER_TOPIC_KEYS: OtherKeys = OtherKeys {
     rows: &[
-        other("min.insync.replicas", ONE_COPY, is_one),
-        other("unclean.leader.election.enable", "true or false", is_bool),
-        OtherKey {
+        ignored_key("min.insync.replicas", ONE_COPY, is_one),
+        ignored_key("unclean.leader.election.enable", "true or false", is_bool),
+        IgnoredKey {
             reason: OTHER_WAY,
-            ..other("segment.index.bytes", "4 to 2147483647 bytes", |text| is_in(text, 4, I32_MAX as i64))
+            ..ignored_key("segment.index.bytes", "4 to 2147483647 bytes", |text| is_in(text, 4, I32_MAX as i64))
         },
-        OtherKey {
+        IgnoredKey {
             reason: OTHER_WAY,
-            ..other("file.delete.delay.ms", "0 to 9223372036854775807 milliseconds", |text| is_in(text, 0, i64::MAX))
+            ..ignored_key("file.delete.delay.ms", "0 to 9223372036854775807 milliseconds", |text| {
+                is_in(text, 0, i64::MAX)
+            })
         },
         no_effect("leader.replication.throttled.replicas"),
         no_effect("follower.replication.throttled.replicas"),
-        other("remote.storage.enable", "false, because all segments stay on this disk", is_false),
-        other("remote.log.copy.disable", "true or false", is_bool),
-        other("remote.log.delete.on.disable", "true or false", is_bool),
-        other("local.retention.ms", "-2 to 9223372036854775807 milliseconds", |text| is_in(text, -2, i64::MAX)),
-        other("local.retention.bytes", "-2 to 9223372036854775807 bytes", |text| is_in(text, -2, i64::MAX)),
+        ignored_key("remote.storage.enable", "false, because all segments stay on this disk", is_false),
+        ignored_key("remote.log.copy.disable", "true or false", is_bool),
+        ignored_key("remote.log.delete.on.disable", "true or false", is_bool),
+        ignored_key("local.retention.ms", "-2 to 9223372036854775807 milliseconds", |text| is_in(text, -2, i64::MAX)),
+        ignored_key("local.retention.bytes", "-2 to 9223372036854775807 bytes", |text| is_in(text, -2, i64::MAX)),
         // Kafka removed these two keys in version 4.
-        OtherKey { reason: OTHER_WAY, ..other("message.downconversion.enable", "true or false", is_bool) },
+        IgnoredKey { reason: OTHER_WAY, ..ignored_key("message.downconversion.enable", "true or false", is_bool) },
         no_effect_because("message.format.version", OTHER_WAY),
     ],
     unknown: |name| {
@@ -105,28 +107,32 @@ pub(in crate::config) const OTHER_TOPIC_KEYS: OtherKeys = OtherKeys {
 pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
     rows: &[
         // Decisions that belong to the embedding application.
-        other("auto.create.topics.enable", "false, because topics are created only by Broker::create_topic", is_false),
-        other("delete.topic.enable", "true, because Broker::delete_topic cannot be disabled", is_true),
-        other(
+        ignored_key(
+            "auto.create.topics.enable",
+            "false, because topics are created only by Broker::create_topic",
+            is_false,
+        ),
+        ignored_key("delete.topic.enable", "true, because Broker::delete_topic cannot be disabled", is_true),
+        ignored_key(
             "log.cleaner.enable",
             "true; to compact only on request, set log.cleaner.backoff.ms=9223372036854775807",
             is_true,
         ),
-        other(
+        ignored_key(
             "authorizer.class.name",
             "no class, because in-process clients are not subject to authorization",
             is_none,
         ),
-        other("create.topic.policy.class.name", NO_POLICY, is_none),
-        other("alter.config.policy.class.name", NO_POLICY, is_none),
+        ignored_key("create.topic.policy.class.name", NO_POLICY, is_none),
+        ignored_key("alter.config.policy.class.name", NO_POLICY, is_none),
         no_effect_because("log.dir", DIRECTORY),
         no_effect_because("log.dirs", DIRECTORY),
         no_effect_because("num.partitions", "the partition count is an argument of Broker::create_topic"),
         // Replication.
-        other("default.replication.factor", ONE_COPY, is_one),
-        other("offsets.topic.replication.factor", ONE_COPY, is_one),
-        other("min.insync.replicas", ONE_COPY, is_one),
-        other("remote.log.storage.system.enable", "false, because all segments stay on this disk", is_false),
+        ignored_key("default.replication.factor", ONE_COPY, is_one),
+        ignored_key("offsets.topic.replication.factor", ONE_COPY, is_one),
+        ignored_key("min.insync.replicas", ONE_COPY, is_one),
+        ignored_key("remote.log.storage.system.enable", "false, because all segments stay on this disk", is_false),
         // Broker-wide topic defaults. Rolling segments earlier than requested is harmless.
         for_topics!("log.retention.ms", "604800000", "retention", |text| is_default("retention.ms", text)),
         for_topics!("log.retention.minutes", "10080", "retention", |text| is_in(text, 10_080, 10_080)),

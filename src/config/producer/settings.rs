@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::acks::Acks;
 use crate::client::{Partitioner, ProducerInterceptor};
 use crate::config::keys::client::{OtherProperties, is_name};
-use crate::config::keys::{I32_MAX, Key, Value, accepts, holds, is_count, is_int_millis, settings};
+use crate::config::keys::{I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, satisfies, settings};
 use crate::config::topic::config::in_whole_millis;
 #[cfg(doc)]
 use crate::error::ErrorKind;

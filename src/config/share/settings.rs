@@ -7,7 +7,7 @@ use crate::config::consumer::auto_offset_reset::AutoOffsetReset;
 use crate::config::consumer::isolation_level::IsolationLevel;
 use crate::config::keys::client::{ClientKeys, OtherProperties, UnknownKey, is_name};
 use crate::config::keys::{
-    self, Key, Value, accepts, holds, invalid, is_count, is_int_millis, is_some_millis, settings,
+    self, SettingKey, SettingValue, accepts, invalid, is_count, is_int_millis, is_some_millis, satisfies, settings,
 };
 use crate::config::topic::config::in_whole_millis;
 use crate::error::{Error, ErrorKind, Result};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::cleanup_policy::CleanupPolicy;
 use super::compression::TopicCompression;
 use super::config::{MAX_MESSAGE_BYTES_DEFAULT, NO_LIMIT, in_whole_millis};
-use crate::config::keys::{I32_MAX, Key, Limit, Ratio, Value, accepts, holds, settings};
+use crate::config::keys::{I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, satisfies, settings};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::types::{Durability, OnCorruption, TimestampType};

@@ -1,18 +1,18 @@
-//! What follows from an event.
+//! The output of the classic group's state machine.
 
 use crate::group::event::{Answer, CallId, Joined, Refusal};
 use crate::group::record::GroupMetadata;
 
-/// What follows from an event in a group.
+/// The responses, record and notifications that result from one event in a classic group.
 #[derive(Debug, Default)]
 pub(in crate::group) struct Effects {
-    /// Answers that are due. Those that depend on `record` come when its fate is known.
+    /// Responses that can be sent now. Responses that depend on `record` are produced once the outcome of its append is
+    /// known.
     pub(in crate::group) answers: Vec<(CallId, Answer)>,
-    /// To be appended to the log before anything else happens to this group;
-    /// [`written`](super::ClassicGroup::written) is told of the outcome right away.
+    /// A record that the caller must append before it passes any other event to this group. The caller must then report
+    /// the outcome to [`written`](super::ClassicGroup::written).
     pub(in crate::group) record: Option<GroupMetadata>,
-    /// Ids of members that have to do something: the group rebalances and they have not joined yet, or they are not in
-    /// it any more.
+    /// The ids of members that must act: they have yet to rejoin for a rebalance, or they were removed from the group.
     pub(in crate::group) notified: Vec<String>,
 }
 

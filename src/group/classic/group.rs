@@ -1,4 +1,4 @@
-//! A classic group: who is in it, and what its members may do at any time.
+//! The state of a classic group, and the requests that are valid in any phase: heartbeat, commit and leave.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::group::event::{LeavingMember, MemberIdentity, Now, Refusal};
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
-/// What all classic groups have in common.
+/// The broker settings that apply to all classic groups.
 #[derive(Clone, Debug)]
 pub(in crate::group) struct ClassicConfig {
     /// `group.min.session.timeout.ms`.
@@ -23,36 +23,37 @@ pub(in crate::group) struct ClassicConfig {
     pub(in crate::group) initial_rebalance_delay: Duration,
     /// `group.max.size`.
     pub(in crate::group) size_max: usize,
-    /// Most bytes that the members' subscriptions may have together: they are recorded in one piece.
+    /// The maximum total size of the members' subscriptions, in bytes. They must all fit into one group metadata
+    /// record.
     pub(in crate::group) subscriptions_len_max: usize,
 }
 
-/// A classic group. See the [module's page](super).
+/// A group with the classic rebalance protocol. See the [module documentation](super).
 #[derive(Clone, Debug)]
 pub(in crate::group) struct ClassicGroup {
     pub(super) config: Arc<ClassicConfig>,
     pub(super) phase: Phase,
-    /// When the group came into its present state, if that is known.
+    /// The time at which the group entered its current state, if known.
     pub(super) since: Option<Timestamp>,
-    /// What its members are, `consumer` for consumers. Empty before the first one.
+    /// The protocol type of the members, which is `consumer` for consumers. Empty until the first member joins.
     pub(super) protocol_type: String,
-    /// Counts the rebalances.
+    /// The generation id, which each completed rebalance increments.
     pub(super) generation: i32,
-    /// The assignor of this generation.
+    /// The name of the assignor chosen for this generation.
     pub(super) protocol: Option<String>,
-    /// Id of the member that runs it. `None` until the next generation if it has left.
+    /// The member id of the leader, which runs the assignor. `None` until the next generation if the leader has left.
     pub(super) leader: Option<String>,
     pub(super) members: Members,
-    /// Ids that were handed out and with which nobody has joined yet, and until when they are good.
+    /// Member ids that were issued with `MemberIdRequired` but have not joined yet, each with its expiry time.
     pub(super) pending: BTreeMap<String, Instant>,
-    /// A static member whose new id is being recorded.
+    /// The replacement of a static member, while its new member id is being written to the log.
     pub(super) replacement: Option<Replacement>,
-    /// Not later than the first timer.
+    /// A lower bound on the earliest timer deadline.
     pub(super) next_deadline: Option<Instant>,
 }
 
 impl ClassicGroup {
-    /// A group of which nothing is known: [`Empty`](ClassicState::Empty), in generation 0.
+    /// Creates an [`Empty`](ClassicState::Empty) group in generation 0.
     pub(in crate::group) fn new(config: &Arc<ClassicConfig>) -> Self {
         ClassicGroup {
             config: Arc::clone(config),
@@ -69,12 +70,12 @@ impl ClassicGroup {
         }
     }
 
-    /// A member tells that it is there.
+    /// Handles a member's heartbeat and restarts its session timer.
     ///
     /// # Errors
     ///
-    /// [`RebalanceInProgress`](Refusal::RebalanceInProgress) tells it to join again, and counts as a sign of life. Others
-    /// tell it that it is out, or behind.
+    /// [`RebalanceInProgress`](Refusal::RebalanceInProgress) means that the member must rejoin; its session is still
+    /// restarted. Other errors mean that the member is not in the group, or is in an old generation.
     pub(in crate::group) fn heartbeat(&mut self, member: &MemberIdentity, now: Now) -> Result<(), Refusal> {
         let session_end = self.present_member(member)?.restart_session(now.instant);
         self.arm(session_end);
@@ -84,10 +85,10 @@ impl ClassicGroup {
         }
     }
 
-    /// Whether an offset commit is allowed; if it is, it counts as a sign of life. `member` is `None` for somebody without
-    /// membership.
+    /// Validates an offset commit. A member's valid commit also restarts its session timer. `member` is `None` for a
+    /// commit from outside the group.
     ///
-    /// Rule: Kafka's `ClassicGroup.validateOffsetCommit`.
+    /// Follows Kafka's `ClassicGroup.validateOffsetCommit`.
     pub(in crate::group) fn commit(&mut self, member: Option<&MemberIdentity>, now: Now) -> Result<(), Refusal> {
         let has_generation = member.is_some_and(|member| 0 <= member.generation);
         match (self.phase, member) {
@@ -106,7 +107,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Lets members go, all of them before anything follows from it. One result for each, in their order.
+    /// Removes all `leaving` members and then rebalances once. Returns one result for each member, in order.
     pub(in crate::group) fn leave(
         &mut self,
         leaving: &[LeavingMember],
@@ -136,7 +137,8 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// The end: the engine closes or the group is deleted. Every call that waits is answered.
+    /// Marks the group `Dead` and fails all waiting join and sync requests. Called when the engine closes or the group
+    /// is deleted.
     pub(in crate::group) fn close(&mut self) -> Effects {
         let mut effects = Effects::default();
         self.phase = Phase::Dead;
@@ -154,51 +156,52 @@ impl ClassicGroup {
         self.phase.state()
     }
 
-    /// When the group came into its present state, if that is known.
+    /// Returns the time at which the group entered its current state, if known.
     pub(in crate::group) fn since(&self) -> Option<Timestamp> {
         self.since
     }
 
-    /// The present generation, 0 before the first.
+    /// Returns the current generation id, or 0 before the first rebalance.
     pub(in crate::group) fn generation(&self) -> i32 {
         self.generation
     }
 
-    /// What its members are, `consumer` for consumers. Empty before the first one.
+    /// Returns the protocol type of the members, which is `consumer` for consumers. Empty until the first member joins.
     pub(in crate::group) fn protocol_type(&self) -> &str {
         &self.protocol_type
     }
 
-    /// Number of members, and of those who were told to come again.
+    /// Returns the number of members, including pending members that were issued an id but have not joined yet.
     #[cfg(feature = "server")]
     pub(in crate::group) fn size(&self) -> usize {
         self.members.len() + self.pending.len()
     }
 
-    /// Bytes of what its members have said.
+    /// Returns the bytes of client-supplied data that the group holds for its members.
     #[cfg(feature = "server")]
     pub(in crate::group) fn said_len(&self) -> usize {
         self.members.iter().map(Member::said_len).sum()
     }
 
-    /// Whether a static member has this instance id.
+    /// Returns whether a static member has this instance id.
     #[cfg(feature = "server")]
     pub(in crate::group) fn has_instance(&self, instance_id: &str) -> bool {
         self.members.static_id(instance_id).is_some()
     }
 
-    /// What each member told the assignor of this generation: for consumers, their subscriptions.
+    /// Returns each member's metadata for this generation's assignor. For consumers, that is the encoded subscription.
     pub(in crate::group) fn subscriptions(&self) -> impl Iterator<Item = &[u8]> {
         self.members.iter().map(|member| member.metadata(self.protocol.as_deref()))
     }
 
-    /// Whether nothing is lost if the group is forgotten: nobody has ever been in it, or is about to come.
+    /// Returns whether the group can be dropped without loss: it has never had a generation, and has no members or
+    /// pending members.
     pub(in crate::group) fn is_unused(&self) -> bool {
         self.state() == ClassicState::Empty && self.generation == 0 && self.pending.is_empty()
     }
 
-    /// The member that speaks, if it is of the present generation. The checks are in Kafka's order, which decides which error a
-    /// member gets.
+    /// Returns the requesting member if it belongs to the current generation. The checks are in Kafka's order, which
+    /// determines the error that the member gets.
     pub(super) fn present_member(&mut self, identity: &MemberIdentity) -> Result<&mut Member, Refusal> {
         if let Phase::Dead = self.phase {
             return Err(Refusal::CoordinatorNotAvailable);
@@ -210,7 +213,7 @@ impl ClassicGroup {
         self.members.get_mut(&identity.member_id).ok_or(Refusal::UnknownMemberId)
     }
 
-    /// Takes a member out. Its calls are told so; what follows for the group is up to the caller.
+    /// Removes a member and fails its waiting requests. The caller is responsible for starting a rebalance.
     pub(super) fn remove(&mut self, id: &str, effects: &mut Effects) {
         let Some(member) = self.members.remove(id) else { return };
         if let Some(call) = member.joining {

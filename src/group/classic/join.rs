@@ -1,4 +1,4 @@
-//! Members join, for the first time or again.
+//! The handling of `JoinGroup` requests, from new and from existing members.
 
 use std::collections::HashSet;
 
@@ -10,22 +10,23 @@ use super::phase::{ClassicState, Phase};
 use super::timers::after;
 use crate::group::event::{CallId, JoinGroup, Now, Protocol, Refusal};
 
-/// What a join makes of whoever asks for it.
+/// The classification of a valid `JoinGroup` request.
 enum Admission {
-    /// A new member with this id.
+    /// A new member, which gets this id.
     New(String),
-    /// Somebody who has to come again with an id.
+    /// A new member that must repeat its request with the id it is issued (KIP-394).
     Announced,
-    /// The member of this id, which is known.
+    /// An existing member with this id, which rejoins.
     Known(String),
-    /// A static member that comes back without its id, in the place of this one.
+    /// A static member that returns without a member id. It replaces the member with this id.
     Successor(String),
 }
 
 impl ClassicGroup {
-    /// Somebody wants to be in the next generation. The call waits until that begins, unless nothing changes by it.
+    /// Handles a `JoinGroup` request. The response is deferred until the next generation starts, unless the request
+    /// changes nothing.
     ///
-    /// Rule: Kafka's `GroupMetadataManager.classicGroupJoin`.
+    /// Follows Kafka's `GroupMetadataManager.classicGroupJoin`.
     pub(in crate::group) fn join(&mut self, call: CallId, mut request: JoinGroup, now: Now) -> Effects {
         let mut effects = Effects::default();
         drop_repeated(&mut request.protocols);
@@ -51,7 +52,7 @@ impl ClassicGroup {
         effects
     }
 
-    /// Checks a join, in Kafka's order.
+    /// Validates and classifies a `JoinGroup` request. The checks are in Kafka's order.
     fn admit(&self, request: &JoinGroup) -> Result<Admission, Refusal> {
         let (state, instance_id) = (self.state(), request.instance_id.as_deref());
         if state == ClassicState::Dead {
@@ -72,14 +73,14 @@ impl ClassicGroup {
             (None, Some(_), Some(holder)) => Ok(Admission::Successor(holder.to_owned())),
             (None, None, _) if request.requires_known_member_id => Ok(Admission::Announced),
             (None, ..) => Ok(Admission::New(request.fresh_id.clone())),
-            // Only members without an instance id were told to come again.
+            // Only dynamic members can be pending: static members are never asked to rejoin with an id.
             (Some(id), None, _) if self.pending.contains_key(id) => Ok(Admission::New(id.clone())),
             (Some(id), ..) => self.members.check(id, instance_id).map(|()| Admission::Known(id.clone())),
         }
     }
 
-    /// Whether the group may have this member, `None` for a new one. While it prepares a rebalance, those who have joined
-    /// count, so that a group that is too large keeps the first of them.
+    /// Returns whether `group.max.size` admits the member `id`, or a new member if `id` is `None`. During
+    /// `PreparingRebalance`, only members that have joined count, so an oversized group keeps those that join first.
     fn has_room(&self, id: Option<&str>) -> bool {
         let (member, size_max) = (id.and_then(|id| self.members.get(id)), self.config.size_max);
         match self.state() {
@@ -93,8 +94,9 @@ impl ClassicGroup {
         }
     }
 
-    /// Whether the group can still be recorded with what the joiner, known by `id` or new, subscribes to. Kafka finds out when the
-    /// partitions have been shared out: then nobody gets any.
+    /// Fails if the group's metadata record would be too large with the subscription in `request`. `id` is the joining
+    /// member, or `None` if it is new. Kafka detects this only after the assignment, and then no member gets any
+    /// partitions.
     fn check_subscriptions(&self, id: Option<&str>, request: &JoinGroup) -> Result<(), Refusal> {
         let former = id.and_then(|id| self.members.get(id)).map_or(0, |member| subscription_len(&member.protocols));
         let own = subscription_len(&request.protocols);
@@ -102,7 +104,8 @@ impl ClassicGroup {
         if own <= former || len <= limit { Ok(()) } else { Err(Refusal::SubscriptionsTooLarge { len, limit }) }
     }
 
-    /// Whether members can agree with the joiner. Rule: Kafka's `ClassicGroup.supportsProtocols`.
+    /// Returns whether the request has the group's protocol type and an assignor that all members support. Follows
+    /// Kafka's `ClassicGroup.supportsProtocols`.
     fn is_consistent(&self, request: &JoinGroup) -> bool {
         if self.state() == ClassicState::Empty {
             return !request.protocol_type.is_empty() && !request.protocols.is_empty();
@@ -126,8 +129,9 @@ impl ClassicGroup {
         self.rebalance(now, effects);
     }
 
-    /// A member joins again. The leader may want a new assignment for reasons that nobody else sees; a follower with
-    /// nothing new has lost an answer. Rule: Kafka's `GroupMetadataManager.classicGroupJoinExistingMember`.
+    /// Handles the `JoinGroup` request of an existing member. The leader of a stable group always triggers a rebalance,
+    /// because it may have seen changes that the coordinator cannot. A follower with unchanged metadata has only lost
+    /// its response, and gets it again. Follows Kafka's `GroupMetadataManager.classicGroupJoinExistingMember`.
     fn join_again(&mut self, call: CallId, id: &str, request: JoinGroup, now: Now, effects: &mut Effects) {
         let is_leader = self.leader.as_deref() == Some(id);
         let is_settled = match self.state() {
@@ -143,13 +147,14 @@ impl ClassicGroup {
         }
         self.members.update(id, request);
         if let Some(before) = self.members.park_join(id, call) {
-            // Who asks again has given up the call before.
+            // The new request supersedes the member's earlier one.
             effects.joined(before, Err(Refusal::RebalanceInProgress));
         }
         self.rebalance(now, effects);
     }
 
-    /// Refuses somebody for want of room. A member that comes too late to a group that has become too large is out.
+    /// Removes a member or pending member whose join was rejected because the group is full, for example because it
+    /// rejoined too late after the size limit was lowered.
     fn turn_away(&mut self, id: &str, now: Now, effects: &mut Effects) {
         self.pending.remove(id);
         let size = self.members.len();
@@ -158,7 +163,7 @@ impl ClassicGroup {
     }
 }
 
-/// Keeps the first of several assignors with one name.
+/// Removes assignors with duplicate names, keeping the first of each.
 fn drop_repeated(protocols: &mut Vec<Protocol>) {
     let mut names = HashSet::new();
     protocols.retain(|protocol| names.insert(protocol.name.clone()));

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use crate::group::event::{CallId, JoinGroup, Protocol};
 use crate::group::record::MemberMetadata;
 
-/// How long a new member may wait in its first join (`classicGroupNewMemberJoinTimeoutMs`). It may not know its id yet,
-/// so that no heartbeat can tell whether it is still there.
+/// How long a new member may wait in its first join (Kafka's `classicGroupNewMemberJoinTimeoutMs`). The member may not
+/// know its id yet, so it cannot send heartbeats.
 const FIRST_JOIN: Duration = Duration::from_secs(300);
 
-/// What a group knows of a member.
+/// The coordinator's state for one member of a classic group.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
     pub(super) id: String,
@@ -18,24 +18,26 @@ pub(super) struct Member {
     client_host: String,
     session_timeout: Duration,
     pub(super) rebalance_timeout: Duration,
-    /// Assignors that it offers, the preferred one first, each name once.
+    /// The assignors that the member supports, in order of preference and without duplicates.
     pub(super) protocols: Vec<Protocol>,
-    /// What the leader gave it in this generation, or in the last one while the next is prepared.
+    /// The member's assignment from the leader. During `PreparingRebalance`, this is the assignment of the previous
+    /// generation.
     pub(super) assignment: Vec<u8>,
-    /// Its call that is answered when the next generation begins.
+    /// The member's waiting `JoinGroup` request, which completes when the next generation starts.
     pub(super) joining: Option<CallId>,
-    /// Its call that is answered when the leader's assignment is there.
+    /// The member's waiting `SyncGroup` request, which completes when the leader's assignment is recorded.
     pub(super) syncing: Option<CallId>,
-    /// Whether it waits in its first join.
+    /// Whether the member is waiting in its first join.
     pub(super) is_new: bool,
-    /// Whether it asked for its assignment in this generation.
+    /// Whether the member has sent `SyncGroup` in this generation.
     pub(super) has_synced: bool,
-    /// When it is removed if it stays silent. Of no effect while a call of it waits, unless it is new.
+    /// The time at which the member's session expires. Ignored while one of its requests is waiting, unless the member
+    /// is new.
     pub(super) session_end: Instant,
 }
 
 impl Member {
-    /// A member that joins for the first time.
+    /// Creates a member from its first `JoinGroup` request.
     pub(super) fn new(id: String, request: JoinGroup, now: Instant) -> Self {
         let mut member = Member {
             id,
@@ -56,7 +58,7 @@ impl Member {
         member
     }
 
-    /// A static member that has come back without its id.
+    /// Creates the member that replaces the static member `predecessor` under a new id, and inherits its assignment.
     pub(super) fn succeeding(predecessor: &Member, request: JoinGroup, now: Instant) -> Self {
         let mut member = Member::new(request.fresh_id.clone(), request, now);
         member.assignment.clone_from(&predecessor.assignment);
@@ -66,7 +68,7 @@ impl Member {
         member
     }
 
-    /// A member as it is recorded, with the one assignor that the group has chosen.
+    /// Restores a member from a group metadata record. The record has only the assignor that the group chose.
     pub(super) fn restored(recorded: &MemberMetadata, protocol: Option<&str>, now: Instant) -> Self {
         let millis = |millis: i32| Duration::from_millis(u64::try_from(millis).unwrap_or(0));
         let name = protocol.unwrap_or_default().to_owned();
@@ -91,33 +93,36 @@ impl Member {
         member
     }
 
-    /// Keeps them as they are recorded, in whole milliseconds. No rebalance timeout is zero: a wait that begins anew would
-    /// be over at once, again and again.
+    /// Sets the timeouts, truncated to whole milliseconds as in the record. The rebalance timeout is at least 1 ms,
+    /// because a timer of zero length would fire again each time it is restarted.
     pub(super) fn set_timeouts(&mut self, session_timeout: Duration, rebalance_timeout: Duration) {
         let whole = |timeout| Duration::from_millis(u64::try_from(millis(timeout)).unwrap_or(0));
         self.session_timeout = whole(session_timeout);
         self.rebalance_timeout = whole(rebalance_timeout).max(Duration::from_millis(1));
     }
 
-    /// Takes note of a sign of life. When its session ends now.
+    /// Restarts the session timer and returns its new deadline.
     pub(super) fn restart_session(&mut self, now: Instant) -> Instant {
         self.session_end = now + self.session_timeout;
         self.session_end
     }
 
-    /// When silence removes it. `None` while it waits for an answer: then it is the group that is silent.
+    /// Returns the deadline of the member's session. `None` while an established member is waiting for a response,
+    /// since its silence is then expected.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let is_waiting = self.joining.is_some() || self.syncing.is_some();
         (self.is_new || !is_waiting).then_some(self.session_end)
     }
 
-    /// What it tells the assignor of this name; nothing if it does not offer it.
+    /// Returns the member's metadata for the assignor `protocol`, or an empty slice if it does not support that
+    /// assignor.
     pub(super) fn metadata(&self, protocol: Option<&str>) -> &[u8] {
         let chosen = self.protocols.iter().find(|offered| Some(offered.name.as_str()) == protocol);
         chosen.map_or(&[], |protocol| &protocol.metadata)
     }
 
-    /// Bytes of its names, its offers and its assignment.
+    /// Returns the bytes of client-supplied data held for the member: its ids, its assignor metadata and its
+    /// assignment.
     #[cfg(feature = "server")]
     pub(super) fn said_len(&self) -> usize {
         let offers = self.protocols.iter().map(|offer| size_of::<Protocol>() + offer.name.len() + offer.metadata.len());
@@ -126,7 +131,7 @@ impl Member {
             + self.assignment.len()
     }
 
-    /// The member as it is recorded.
+    /// Converts the member to its entry in the group metadata record.
     pub(super) fn recorded(&self, protocol: Option<&str>) -> MemberMetadata {
         MemberMetadata {
             member_id: self.id.clone(),

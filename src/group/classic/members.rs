@@ -1,4 +1,4 @@
-//! The members of a classic group, and what they have in common.
+//! The member set of a classic group, and the choice of its assignor.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
@@ -7,15 +7,15 @@ use super::member::Member;
 use crate::group::event::{CallId, JoinGroup, Protocol, Refusal};
 use crate::group::record::MemberMetadata;
 
-/// The members by their ids, with counts that spare the group a look at all of them for each that joins.
+/// The members of a classic group by id, with running counts so that a join need not scan all members.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Members {
-    /// In a fixed order, so that the same events have the same outcome.
+    /// A sorted map, so that the same events always produce the same result.
     by_id: BTreeMap<String, Member>,
-    /// The member id that has an instance id.
+    /// The member id of each static member, by instance id.
     static_ids: HashMap<String, String>,
     offers: Offers,
-    /// How many members wait in a join.
+    /// The number of members that are waiting for a `JoinGroup` response.
     joining: usize,
 }
 
@@ -28,12 +28,12 @@ impl Members {
         self.by_id.is_empty()
     }
 
-    /// Bytes of what the members subscribe to.
+    /// Returns the total size of the members' subscriptions, in bytes.
     pub(super) fn subscriptions_len(&self) -> usize {
         self.offers.subscriptions_len
     }
 
-    /// How many members wait in a join.
+    /// Returns the number of members that are waiting for a `JoinGroup` response.
     pub(super) fn joining(&self) -> usize {
         self.joining
     }
@@ -42,27 +42,29 @@ impl Members {
         self.by_id.get(id)
     }
 
-    /// In the order of their ids.
+    /// Returns the members in order of member id.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Member> {
         self.by_id.values()
     }
 
-    /// For changes as by [`get_mut`](Self::get_mut).
+    /// Returns the members for modification, with the restrictions of [`get_mut`](Self::get_mut).
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Member> {
         self.by_id.values_mut()
     }
 
-    /// The member id that has an instance id.
+    /// Returns the member id of the static member with this instance id.
     pub(super) fn static_id(&self, instance_id: &str) -> Option<&str> {
         self.static_ids.get(instance_id).map(String::as_str)
     }
 
-    /// For changes of other things than ids, assignors and joins, which are counted here.
+    /// Returns a member for modification. The caller must not change its ids, assignors or waiting join, which this set
+    /// indexes and counts.
     pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Member> {
         self.by_id.get_mut(id)
     }
 
-    /// Whether somebody is the member it says it is. Rule: Kafka's `ClassicGroup.validateMember`.
+    /// Checks that the member exists and, if it gives an instance id, is not fenced. Follows Kafka's
+    /// `ClassicGroup.validateMember`.
     pub(super) fn check(&self, id: &str, instance_id: Option<&str>) -> Result<(), Refusal> {
         match instance_id.map(|instance_id| self.static_id(instance_id)) {
             Some(Some(holder)) if holder != id => Err(Refusal::FencedInstanceId),
@@ -72,7 +74,7 @@ impl Members {
         }
     }
 
-    /// Takes a member in, in the place of one with the same id.
+    /// Adds a member, replacing any member with the same id.
     pub(super) fn insert(&mut self, member: Member) {
         self.remove(&member.id);
         if let Some(instance_id) = &member.instance_id {
@@ -95,7 +97,7 @@ impl Members {
         Some(member)
     }
 
-    /// Takes note of what a member says when it joins again.
+    /// Updates a member's timeouts and assignors from its repeated `JoinGroup` request.
     pub(super) fn update(&mut self, id: &str, request: JoinGroup) {
         let Some(member) = self.by_id.get_mut(id) else { return };
         member.set_timeouts(request.session_timeout, request.rebalance_timeout);
@@ -104,7 +106,7 @@ impl Members {
         member.protocols = request.protocols;
     }
 
-    /// Takes note of a member as it is recorded. One that is there keeps what is not recorded of it.
+    /// Applies a member's entry in a group metadata record. For an existing member, only the assignment is updated.
     pub(super) fn apply(&mut self, recorded: &MemberMetadata, protocol: Option<&str>, now: Instant) {
         match self.by_id.get_mut(&recorded.member_id) {
             Some(member) => member.assignment.clone_from(&recorded.assignment),
@@ -112,21 +114,21 @@ impl Members {
         }
     }
 
-    /// Lets a member wait in a join. Its call that has waited until now, if there is one.
+    /// Stores a member's waiting `JoinGroup` request. Returns the request that it supersedes, if any.
     pub(super) fn park_join(&mut self, id: &str, call: CallId) -> Option<CallId> {
         let before = self.by_id.get_mut(id)?.joining.replace(call);
         self.joining += usize::from(before.is_none());
         before
     }
 
-    /// Ends the wait of all that have joined.
+    /// Removes and returns all waiting `JoinGroup` requests, each with its member id.
     pub(super) fn take_joins(&mut self) -> Vec<(String, CallId)> {
         self.joining = 0;
         let joins = self.by_id.values_mut().filter_map(|member| Some((member.joining.take()?, &member.id)));
         joins.map(|(call, id)| (id.clone(), call)).collect()
     }
 
-    /// Whether one of these assignors is known to all members.
+    /// Returns whether all members support at least one assignor among `protocols`.
     pub(super) fn have_in_common(&self, protocols: &[Protocol]) -> bool {
         protocols.iter().any(|protocol| self.is_common(&protocol.name))
     }
@@ -135,8 +137,8 @@ impl Members {
         self.offers.count(protocol) == self.by_id.len()
     }
 
-    /// The assignor of the next generation: every member votes for the first in its order that all know. Ties go by the
-    /// leader's order.
+    /// Chooses the assignor for the next generation. Each member votes for its most preferred assignor that all members
+    /// support. The leader's preference breaks ties.
     pub(super) fn choose_protocol(&self, leader: &str) -> Option<String> {
         let mut votes: HashMap<&str, usize> = HashMap::new();
         for member in self.by_id.values() {
@@ -144,21 +146,22 @@ impl Members {
             *votes.entry(&vote?.name).or_default() += 1;
         }
         let offered = self.by_id.get(leader)?.protocols.iter().map(|protocol| protocol.name.as_str());
-        // Of equal ones `max_by_key` takes the last, which is the first in the leader's order.
+        // `max_by_key` returns the last maximum, which after `rev` is the leader's first preference.
         let chosen = offered.rev().max_by_key(|name| votes.get(name).copied().unwrap_or(0));
         chosen.map(str::to_owned)
     }
 }
 
-/// Most bytes that are recorded of a member's subscription: one for each assignor comes with a join.
+/// Returns the maximum size of a member's subscription in the record. A join carries one subscription for each
+/// assignor, and only the chosen one is stored.
 pub(super) fn subscription_len(protocols: &[Protocol]) -> usize {
     protocols.iter().map(|protocol| protocol.metadata.len()).max().unwrap_or(0)
 }
 
-/// What the members offer together.
+/// Running totals over the assignors that the members support.
 #[derive(Clone, Debug, Default)]
 struct Offers {
-    /// How many members offer an assignor, by its name.
+    /// The number of members that support each assignor, by name.
     counts: HashMap<String, usize>,
     subscriptions_len: usize,
 }

@@ -1,21 +1,21 @@
-//! The classic group: its members choose the assignment themselves, in generations.
+//! The classic group protocol, in which the group leader computes the assignment for each generation.
 //!
-//! [`ClassicGroup`] is a function of what it is told: no clock, no log, no thread, no randomness. An event may answer
-//! calls, now or later, and may have a record that must be in the log before anything else happens to the group.
-//! What is recorded changes only by applying the record, whether it was written just now or is read after a restart.
+//! [`ClassicGroup`] is a pure state machine, with no clock, log, thread or randomness. An event can produce responses,
+//! immediately or later, and a record that must be appended before the group handles any other event. Persistent state
+//! changes only by applying such a record, whether it was just written or is replayed after a restart.
 //!
-//! | state | waits for | next |
+//! | state | waits for | next state |
 //! |---|---|---|
 //! | `Empty` | a first member | `PreparingRebalance` |
-//! | `PreparingRebalance` | members to join | `CompletingRebalance` in a new generation, `Empty` if nobody is left |
-//! | `CompletingRebalance` | the leader's assignment | `Stable`, `PreparingRebalance` if members change |
-//! | `Stable` | | `PreparingRebalance` if members change or ask for it |
+//! | `PreparingRebalance` | members to join | `CompletingRebalance` in a new generation, or `Empty` if no member is left |
+//! | `CompletingRebalance` | the leader's assignment | `Stable`, or `PreparingRebalance` if the membership changes |
+//! | `Stable` | | `PreparingRebalance` if the membership changes or a member requests a rebalance |
 //! | `Dead` | | |
 //!
-//! Where members are silent, timers decide: of each session, of the wait for joins, and of the wait for syncs. A member
-//! that waits for an answer is not silent.
+//! Three kinds of timer deal with unresponsive members: each member's session timeout, the join timeout, and the sync
+//! timeout. The session of a member does not expire while it is waiting for a response.
 //!
-//! Rule: Kafka's `ClassicGroup` and `GroupMetadataManager`.
+//! Follows Kafka's `ClassicGroup` and `GroupMetadataManager`.
 
 mod effects;
 mod group;

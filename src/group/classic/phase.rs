@@ -1,4 +1,4 @@
-//! What a group waits for.
+//! The states of a classic group and their timers.
 
 use std::fmt;
 use std::time::Instant;
@@ -6,15 +6,15 @@ use std::time::Instant;
 /// The state of a classic group. [`Display`](fmt::Display) gives Kafka's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(in crate::group) enum ClassicState {
-    /// Nobody is in it.
+    /// The group has no members.
     Empty,
-    /// Waits for members to join the next generation.
+    /// The group is waiting for members to join the next generation.
     PreparingRebalance,
-    /// Waits for the leader's assignment.
+    /// The group is waiting for the leader's assignment.
     CompletingRebalance,
-    /// Every member has its assignment or can have it.
+    /// Every member has its assignment or can fetch it with `SyncGroup`.
     Stable,
-    /// The engine closes, or the group is deleted.
+    /// The engine is closing, or the group was deleted.
     Dead,
 }
 
@@ -30,33 +30,33 @@ impl fmt::Display for ClassicState {
     }
 }
 
-/// The state with the timer that belongs to it.
+/// The state of a classic group, together with that state's timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Empty,
     PreparingRebalance {
-        /// When those that have not joined are left behind.
+        /// The time at which the rebalance continues without the members that have not joined.
         join_deadline: Instant,
-        /// While the group is new.
+        /// `Some` during the initial rebalance delay of a group that was empty.
         initial_wait: Option<InitialWait>,
     },
     CompletingRebalance {
-        /// When members that have not synced are removed.
+        /// The time at which members that have not sent `SyncGroup` are removed.
         sync_deadline: Instant,
     },
     Stable {
-        /// As before; `None` when it has passed.
+        /// The sync deadline carried over from `CompletingRebalance`. `None` once it has passed.
         sync_deadline: Option<Instant>,
     },
     Dead,
 }
 
-/// A new group waits for more members, and longer while they come.
+/// The initial rebalance delay of a new group, which is extended while new members keep joining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct InitialWait {
-    /// When it ends whoever comes.
+    /// The latest time to which the delay can be extended.
     pub(super) limit: Instant,
-    /// Whether a member came since it was last extended.
+    /// Whether a member has joined since the delay was last extended.
     pub(super) has_grown: bool,
 }
 
@@ -71,7 +71,7 @@ impl Phase {
         }
     }
 
-    /// When time alone changes something.
+    /// Returns the deadline of this state's timer, if it has one.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match *self {
             Phase::Empty | Phase::Dead => None,

@@ -1,4 +1,4 @@
-//! From one generation to the next.
+//! The rebalance of a classic group, from one generation to the next.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use super::timers::after;
 use crate::group::event::{Joined, JoinedMember, Now, Refusal};
 
 impl ClassicGroup {
-    /// Sees what follows when members have gone, of whom there were `size` before, or others that were announced.
+    /// Starts or advances a rebalance after members or pending members were removed. `size` is the number of members
+    /// before the removal.
     pub(super) fn get_on(&mut self, size: usize, now: Now, effects: &mut Effects) {
         match self.state() {
             ClassicState::PreparingRebalance => self.rebalance(now, effects),
@@ -21,20 +22,21 @@ impl ClassicGroup {
         }
     }
 
-    /// Prepares the next generation, unless that is so already, and begins it if everybody has joined.
+    /// Starts a rebalance unless one is being prepared, and completes its join phase if all members have joined.
     pub(super) fn rebalance(&mut self, now: Now, effects: &mut Effects) {
         let is_new = self.state() != ClassicState::PreparingRebalance;
         if is_new {
             self.prepare(now, effects);
         }
-        // A wait of no length ends here, and not when somebody looks at the timers.
+        // A join timeout of zero must complete here, without waiting for the next timer run.
         let is_over = is_new && self.phase.deadline() == Some(now.instant);
         if is_over || self.has_everybody_joined() {
             self.complete_join(now, effects);
         }
     }
 
-    /// Makes everybody join again. Rule: Kafka's `GroupMetadataManager.prepareRebalance`.
+    /// Enters `PreparingRebalance`, so that all members must rejoin. Follows Kafka's
+    /// `GroupMetadataManager.prepareRebalance`.
     pub(super) fn prepare(&mut self, now: Now, effects: &mut Effects) {
         self.answer_syncs(now, effects, |_| Err(Refusal::RebalanceInProgress));
         let absent = self.members.iter().filter(|member| member.joining.is_none());
@@ -53,13 +55,15 @@ impl ClassicGroup {
         self.rearm();
     }
 
-    /// Whether nobody is waited for. A new group waits for members of which it does not know.
+    /// Returns whether all members and pending members have joined. Always false during the initial rebalance delay,
+    /// which waits for unknown members.
     fn has_everybody_joined(&self) -> bool {
         let is_new = matches!(self.phase, Phase::PreparingRebalance { initial_wait: Some(_), .. });
         !is_new && self.members.joining() == self.members.len() && self.pending.is_empty()
     }
 
-    /// Goes on with those that have joined. Rule: Kafka's `GroupMetadataManager.completeClassicGroupJoin`.
+    /// Ends the join phase, and removes the dynamic members that have not joined. Follows Kafka's
+    /// `GroupMetadataManager.completeClassicGroupJoin`.
     pub(super) fn complete_join(&mut self, now: Now, effects: &mut Effects) {
         let late = self.members.iter().filter(|member| member.joining.is_none() && member.instance_id.is_none());
         for id in late.map(|member| member.id.clone()).collect::<Vec<_>>() {
@@ -70,14 +74,15 @@ impl ClassicGroup {
         } else if let Some(leader) = self.elect_leader() {
             self.begin_generation(leader, now, effects);
         } else {
-            // Static members keep their places until their sessions end, and none of them has come yet.
+            // Only static members are left, and none has joined. They stay until their sessions expire, so keep
+            // waiting.
             let join_deadline = now.instant + self.rebalance_timeout();
             self.phase = Phase::PreparingRebalance { join_deadline, initial_wait: None };
             self.rearm();
         }
     }
 
-    /// The leader, if it has joined, or else another member that has.
+    /// Returns the current leader if it has joined, or else the first member that has.
     fn elect_leader(&self) -> Option<String> {
         let has_joined = |member: &&Member| member.joining.is_some();
         let leader = self.leader.as_ref().and_then(|leader| self.members.get(leader)).filter(has_joined);
@@ -102,7 +107,7 @@ impl ClassicGroup {
         self.rearm();
     }
 
-    /// What a member hears of the present generation: the leader everything, others who that is.
+    /// Builds a member's `JoinGroup` response for the current generation. Only the leader gets the member list.
     pub(super) fn joined(&self, member_id: String) -> Joined {
         let is_leader = self.leader.as_ref() == Some(&member_id);
         Joined {
@@ -127,7 +132,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Answers everybody who waits for an assignment.
+    /// Completes every waiting `SyncGroup` request with the result of `respond`, and restarts those members' sessions.
     pub(super) fn answer_syncs(
         &mut self,
         now: Now,
@@ -142,12 +147,12 @@ impl ClassicGroup {
         }
     }
 
-    /// The number after the present one. Negative ones mean none to those who commit.
+    /// Returns the next generation id. It wraps to 1, because a negative generation in a commit means "not a member".
     pub(super) fn next_generation(&self) -> i32 {
         if (0..i32::MAX).contains(&self.generation) { self.generation + 1 } else { 1 }
     }
 
-    /// How long members may take to join, and then to sync: as long as the slowest of them.
+    /// Returns the longest rebalance timeout of any member. It limits both the join phase and the sync phase.
     fn rebalance_timeout(&self) -> Duration {
         self.members.iter().map(|member| member.rebalance_timeout).max().unwrap_or(Duration::ZERO)
     }

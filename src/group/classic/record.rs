@@ -1,4 +1,4 @@
-//! What is recorded of a group, and how it becomes so.
+//! Conversion between a classic group and its group metadata record.
 
 use super::effects::Effects;
 use super::group::{ClassicConfig, ClassicGroup};
@@ -8,12 +8,12 @@ use crate::group::record::{GroupMetadata, MemberMetadata};
 use crate::sync::Arc;
 
 impl ClassicGroup {
-    /// The group as its last record has it, each member with a fresh session.
+    /// Restores a group from its latest record, and starts a new session for each member.
     ///
-    /// Members of which `is_gone` is true have no session left: the next [`expire`](Self::expire), which is due at once,
-    /// lets them go, and records it if nobody else is there.
+    /// The sessions of members for which `is_gone` returns true expire immediately. The next [`expire`](Self::expire)
+    /// removes these members, and records the empty group if no others are left.
     ///
-    /// Rule: Kafka's `GroupMetadataManager.onLoaded`.
+    /// Follows Kafka's `GroupMetadataManager.onLoaded`.
     pub(in crate::group) fn restore(
         config: &Arc<ClassicConfig>,
         metadata: &GroupMetadata,
@@ -28,14 +28,14 @@ impl ClassicGroup {
             }
         }
         if config.size_max < group.members.len() {
-            // The limit was lowered: the first to join again may stay.
+            // `group.max.size` was lowered. The members that rejoin first can stay.
             group.prepare(now, &mut Effects::default());
         }
         group.rearm();
         group
     }
 
-    /// The outcome of appending [`Effects::record`], to be told before anything else happens to the group.
+    /// Handles the outcome of appending [`Effects::record`]. Must be called before the group gets any other event.
     pub(in crate::group) fn written(
         &mut self,
         record: &GroupMetadata,
@@ -44,7 +44,8 @@ impl ClassicGroup {
     ) -> Effects {
         let mut effects = Effects::default();
         match (self.state(), outcome) {
-            // Nobody waits for it. If it is not in the log, members are restored that will be silent.
+            // The group became empty, and no request is waiting. If the append failed, a restart restores members whose
+            // sessions then expire.
             (ClassicState::PreparingRebalance, _) => self.apply(record, now),
             (ClassicState::CompletingRebalance, Ok(())) => {
                 self.apply(record, now);
@@ -61,7 +62,7 @@ impl ClassicGroup {
         effects
     }
 
-    /// Becomes what is recorded. Members that are there keep what is not recorded of them.
+    /// Applies a group metadata record. Existing members keep the state that the record does not contain.
     pub(super) fn apply(&mut self, metadata: &GroupMetadata, now: Now) {
         self.protocol_type.clone_from(&metadata.protocol_type);
         self.generation = metadata.generation;
@@ -75,7 +76,7 @@ impl ClassicGroup {
         self.phase = if self.members.is_empty() { Phase::Empty } else { Phase::Stable { sync_deadline } };
     }
 
-    /// The group as it is recorded. While it rebalances, this is partly the last generation.
+    /// Builds the group metadata record. During a rebalance, parts of it describe the previous generation.
     pub(in crate::group) fn metadata(&self) -> GroupMetadata {
         let protocol = self.protocol.as_deref();
         GroupMetadata {
@@ -88,7 +89,7 @@ impl ClassicGroup {
         }
     }
 
-    /// The group after its last member has gone.
+    /// Builds the record that marks the group as empty after its last member has left.
     pub(super) fn emptied(&self, now: Now) -> GroupMetadata {
         GroupMetadata {
             protocol_type: self.protocol_type.clone(),

@@ -1,4 +1,4 @@
-//! A static member comes back without its member id: it gets a new one, and its place.
+//! The replacement of a static member that rejoins without its member id. It gets a new id and keeps its assignment.
 
 use super::effects::Effects;
 use super::group::ClassicGroup;
@@ -9,25 +9,25 @@ use crate::group::protocol::Subscription;
 use crate::group::record::GroupMetadata;
 use crate::sync::Arc;
 
-/// A static member that has come back while the group is stable, until its new id is recorded.
+/// A static member that rejoined a stable group, while its new member id is being written to the log.
 #[derive(Clone, Debug)]
 pub(super) struct Replacement {
-    /// Its join.
+    /// The member's waiting `JoinGroup` request.
     call: CallId,
     id: String,
     understands_skipping: bool,
-    /// The member under its old id, which stays if the new one cannot be recorded.
+    /// The member under its old id. It is restored if the new id cannot be written.
     predecessor: Member,
-    /// The leader until then.
+    /// The leader's id before the replacement.
     leader: Option<String>,
 }
 
 impl ClassicGroup {
-    /// Puts a joiner in the place of the member `old_id`, whose calls are refused from now on. If the group is stable and
-    /// would choose the same assignor again, it stays as it is.
+    /// Replaces the static member `old_id` with the joining member, and fences the old id. No rebalance is needed if
+    /// the group is stable, the subscribed topics are unchanged, and the same assignor would be chosen.
     ///
-    /// Rule: Kafka's `GroupMetadataManager.updateStaticMemberThenRebalanceOrCompleteJoin`. Kafka leaves the group as it is
-    /// also where the member comes back with other topics, which nobody may read then.
+    /// Follows Kafka's `GroupMetadataManager.updateStaticMemberThenRebalanceOrCompleteJoin`. Kafka also skips the
+    /// rebalance if the topics have changed, which can leave the new topics unread.
     pub(super) fn replace(&mut self, call: CallId, old_id: &str, request: JoinGroup, now: Now, effects: &mut Effects) {
         let Some(mut predecessor) = self.members.remove(old_id) else { return };
         fence(&mut predecessor, effects);
@@ -49,7 +49,7 @@ impl ClassicGroup {
         }
     }
 
-    /// What a member subscribes to, if it is a consumer.
+    /// Returns the topics that a member subscribes to, or `None` if its metadata is not a consumer subscription.
     fn topics(&self, member: &Member) -> Option<Vec<Arc<str>>> {
         Some(Subscription::decode(member.metadata(self.protocol.as_deref())).ok()?.topics)
     }
@@ -59,7 +59,7 @@ impl ClassicGroup {
         chosen == self.protocol
     }
 
-    /// The new id is recorded, or could not be and is forgotten.
+    /// Completes the replacement once its record is written, or rolls it back if the write failed.
     pub(super) fn end_replacement(
         &mut self,
         record: &GroupMetadata,
@@ -79,7 +79,8 @@ impl ClassicGroup {
         if replacement.understands_skipping {
             joined.skip_assignment = joined.leader == joined.member_id;
         } else {
-            // It is told of the leader before it, so that it does not take itself for one and make an assignment.
+            // The client predates KIP-814. Report the previous leader id, so that it does not act as the leader and
+            // compute an assignment.
             joined.leader = replacement.leader.unwrap_or_default();
             joined.members.clear();
         }
@@ -87,7 +88,7 @@ impl ClassicGroup {
     }
 }
 
-/// Answers the calls of a member whose instance id has gone to another.
+/// Fails the waiting requests of a member whose instance id was taken over.
 fn fence(member: &mut Member, effects: &mut Effects) {
     if let Some(call) = member.joining.take() {
         effects.joined(call, Err(Refusal::FencedInstanceId));

@@ -1,4 +1,4 @@
-//! Members ask for their assignment, and the leader brings it.
+//! The handling of `SyncGroup` requests, in which the leader submits the assignment and each member fetches its part.
 
 use std::collections::HashMap;
 
@@ -9,9 +9,10 @@ use crate::group::event::{CallId, Now, Refusal, SyncGroup};
 use crate::group::record::GroupMetadata;
 
 impl ClassicGroup {
-    /// A member asks for its assignment. The call waits until the leader has brought it and it is recorded.
+    /// Handles a `SyncGroup` request. The response is deferred until the leader has submitted the assignment and it is
+    /// recorded.
     ///
-    /// Rule: Kafka's `GroupMetadataManager.classicGroupSync`.
+    /// Follows Kafka's `GroupMetadataManager.classicGroupSync`.
     pub(in crate::group) fn sync(&mut self, call: CallId, request: SyncGroup, now: Now) -> Effects {
         let mut effects = Effects::default();
         if let Err(refusal) = self.try_sync(call, request, now, &mut effects) {
@@ -39,7 +40,7 @@ impl ClassicGroup {
             return Ok(());
         }
         if let Some(before) = member.syncing.replace(call) {
-            // Who asks again has given up the call before.
+            // The new request supersedes the member's earlier one.
             effects.synced(before, Err(Refusal::RebalanceInProgress));
         }
         if self.leader.as_ref() == Some(&request.member.member_id) {
@@ -48,7 +49,8 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// The group with the leader's assignment. Members that it has left out get nothing.
+    /// Builds the group metadata record with the leader's assignment. Members that the leader omitted get an empty
+    /// assignment.
     fn assigned(&self, assignments: Vec<(String, Vec<u8>)>, now: Now) -> GroupMetadata {
         let mut assignments: HashMap<_, _> = assignments.into_iter().collect();
         let mut metadata = self.metadata();

@@ -1,4 +1,4 @@
-//! What time alone does to a group.
+//! The timers of a classic group: session, join and sync timeouts.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,11 @@ use super::phase::{InitialWait, Phase};
 use crate::group::event::Now;
 
 impl ClassicGroup {
-    /// Does what is due: removes members that were silent for too long, and ends waits that have lasted long enough.
+    /// Runs the timers that are due: removes members whose sessions have expired, and ends a join or sync phase that
+    /// has timed out.
     ///
-    /// To the group, everybody is silent while the process is suspended. Heartbeats that are due after such a pause have
-    /// to be delivered first.
+    /// While the process is suspended, no member can send heartbeats. After such a pause, the caller must deliver the
+    /// overdue heartbeats before it calls this.
     pub(in crate::group) fn expire(&mut self, now: Now) -> Effects {
         let mut effects = Effects::default();
         if self.next_deadline.is_none_or(|deadline| now.instant < deadline) {
@@ -32,13 +33,14 @@ impl ClassicGroup {
         effects
     }
 
-    /// When to call [`expire`](Self::expire): not later than the first timer, and maybe before it.
+    /// Returns when to call [`expire`](Self::expire) next. This may be earlier than the first timer, but never later.
     pub(in crate::group) fn next_deadline(&self) -> Option<Instant> {
         self.next_deadline
     }
 
-    /// Members that were silent for too long. `is_due`: the wait of the present phase is over, so that those who have not
-    /// synced are among them, and those who have joined are not, because they get their answer now.
+    /// Returns the ids of the members to remove. `is_due` means that the current phase has timed out. Then members that
+    /// have not synced are included, and members that are waiting in a join are excluded, because they are about to get
+    /// their response.
     fn overdue(&self, is_due: bool, now: Instant) -> Vec<String> {
         let overdue = self.members.iter().filter(|member| {
             let is_silent = member.deadline().is_some_and(|deadline| deadline <= now);
@@ -50,8 +52,8 @@ impl ClassicGroup {
         overdue.map(|member| member.id.clone()).collect()
     }
 
-    /// Ends the wait of the present phase, or extends it for a new group that still grows. Rule: Kafka's
-    /// `GroupMetadataManager.tryCompleteInitialRebalanceElseSchedule`.
+    /// Handles the timeout of the current phase. The initial rebalance delay is extended instead if members are still
+    /// joining. Follows Kafka's `GroupMetadataManager.tryCompleteInitialRebalanceElseSchedule`.
     fn end_wait(&mut self, now: Now, effects: &mut Effects) {
         match &mut self.phase {
             Phase::PreparingRebalance {
@@ -63,29 +65,30 @@ impl ClassicGroup {
             }
             Phase::PreparingRebalance { .. } => self.complete_join(now, effects),
             Phase::Stable { sync_deadline } => *sync_deadline = None,
-            // Without its leader's assignment, which is why members have just been removed.
+            // In `CompletingRebalance`, the caller has already removed the members that did not sync, including the
+            // leader.
             Phase::CompletingRebalance { .. } | Phase::Empty | Phase::Dead => {}
         }
     }
 
-    /// Takes note of a timer that was started.
+    /// Lowers `next_deadline` to cover a timer that was just started.
     pub(super) fn arm(&mut self, deadline: Instant) {
         self.next_deadline = Some(self.next_deadline.map_or(deadline, |next| next.min(deadline)));
     }
 
-    /// Looks at all timers, some of which may have ended or been set back.
+    /// Recomputes `next_deadline` from all timers, after some have been cancelled or postponed.
     pub(super) fn rearm(&mut self) {
         self.next_deadline = self.first_deadline();
     }
 
-    /// The first timer.
+    /// Returns the exact earliest deadline of all timers.
     pub(super) fn first_deadline(&self) -> Option<Instant> {
         let sessions = self.members.iter().filter_map(Member::deadline);
         sessions.chain(self.pending.values().copied()).chain(self.phase.deadline()).min()
     }
 }
 
-/// The time after a wait, which Kafka's configuration limits to 24 days.
+/// Returns `now + wait`, with `wait` capped at `i32::MAX` milliseconds (24 days) as in Kafka's configuration.
 pub(super) fn after(now: Instant, wait: Duration) -> Instant {
     now + wait.min(Duration::from_millis(i32::MAX as u64))
 }

@@ -1,4 +1,4 @@
-//! Looking at groups from outside, and what may be done to them there.
+//! Administrative operations on groups: listing, describing, changing offsets and removing members.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap};
@@ -21,14 +21,14 @@ use crate::topic::Partition;
 use crate::types::TopicPartition;
 
 impl Coordinator {
-    /// All groups, by name.
+    /// Returns all groups, sorted by name.
     pub(crate) fn list(&self) -> Vec<GroupListing> {
         let state = self.state();
         let names = state.machine.names();
         names.iter().filter_map(|name| Some(listing(name, state.machine.group(name)?))).collect()
     }
 
-    /// One group, with its members, and how far it has come.
+    /// Describes one group, with its members and offsets.
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
         self.log.existing_partition(name)?;
         self.note_deletions();
@@ -38,7 +38,8 @@ impl Coordinator {
         Ok(description)
     }
 
-    /// The same of all groups but share groups, with one lock for each: thousands of groups do not keep members waiting.
+    /// Describes all groups except share groups. The lock is taken separately for each group, so that describing
+    /// thousands of groups does not block members.
     pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
         self.note_deletions();
         let names = LazyCell::new(|| self.topic_names());
@@ -56,7 +57,7 @@ impl Coordinator {
         self.topics.all().iter().map(|topic| (topic.id(), Arc::clone(topic.name()))).collect()
     }
 
-    /// Commits offsets in the name of a group without members. Durable when it returns.
+    /// Commits offsets on behalf of a group that has no members. Durable on return.
     pub(crate) fn alter_offsets(&self, name: &str, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
         let offsets: Vec<_> = offsets.iter().map(|(name, at)| (name.clone(), at.clone().found_anywhere())).collect();
         match self.commit(name, None, &offsets, &[], true, false) {
@@ -66,9 +67,9 @@ impl Coordinator {
         }
     }
 
-    /// Forgets what a group has committed for these partitions. Durable when it returns.
+    /// Deletes a group's committed offsets for `partitions`. Durable on return.
     pub(crate) fn delete_offsets(&self, name: &str, partitions: &[TopicPartition]) -> Result<()> {
-        self.log.existing_partition(name)?.ok_or_else(|| unknown(name))?; // none is made for it
+        self.log.existing_partition(name)?.ok_or_else(|| unknown(name))?; // do not create the partition just for this
         let recorded = self.write(name, true, |machine, _| {
             let group = machine.group(name).ok_or_else(|| unknown(name))?;
             let in_use = group.topics_in_use();
@@ -83,7 +84,7 @@ impl Coordinator {
         recorded.wait()
     }
 
-    /// Has members leave: those with these instance ids, or all.
+    /// Removes the static members with these instance ids, or all members if `instance_ids` is `None`.
     pub(crate) fn remove_members(&self, name: &str, instance_ids: Option<&[&str]>) -> Result<()> {
         let group = self.describe(name)?;
         let leaving: Vec<_> = match instance_ids {
@@ -101,7 +102,7 @@ impl Coordinator {
         for refusal in self.remove(name, &leaving).into_iter().filter_map(|outcome| outcome.err()) {
             match refusal {
                 Refusal::Unwritten(error) => return Err(error),
-                _ if instance_ids.is_none() => {} // who has left meanwhile is gone, too
+                _ if instance_ids.is_none() => {} // the member has already left, which is the goal
                 _ => return Err(Error::new(ErrorKind::UnknownMemberId { group: name.to_owned() })),
             }
         }
@@ -109,7 +110,7 @@ impl Coordinator {
     }
 }
 
-/// What the members of a share group are.
+/// The protocol type of share groups.
 pub(crate) const SHARE_PROTOCOL_TYPE: &str = "share";
 
 pub(in crate::group) fn unknown(group: &str) -> Error {
@@ -121,15 +122,16 @@ pub(in crate::group) fn listing(name: &str, group: &Group) -> GroupListing {
         Kind::Simple => ("", GroupState::Empty),
         Kind::Classic(group) => (group.protocol_type(), group.state().into()),
         Kind::Modern(group) => (PROTOCOL_TYPE, group.state().into()),
-        Kind::Share(_) => (SHARE_PROTOCOL_TYPE, GroupState::Empty), // who has members knows better
+        Kind::Share(_) => (SHARE_PROTOCOL_TYPE, GroupState::Empty), // the share module tracks the members and the real state
     };
     GroupListing { group: name.to_owned(), protocol_type: protocol_type.to_owned(), state }
 }
 
-/// Names of topics by their ids.
+/// Topic names by topic id.
 pub(in crate::group) type TopicNames = HashMap<Uuid, Arc<str>>;
 
-/// Describes a group but for the ends of its partitions. Most need no `names`.
+/// Describes a group, leaving the start and end offsets of its partitions unset. `names` is evaluated only for groups
+/// with the consumer protocol.
 pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
     name: &str,
     group: &Group,
@@ -155,22 +157,23 @@ pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
     GroupDescription { listing: listing(name, group), generation, assignor, offsets, members }
 }
 
-/// Adds where the partition begins and ends, if it is there. What was committed for an earlier topic of the name does not count.
+/// Fills in the start and end offsets of the partition, if it exists. Drops a commit that belongs to an earlier topic
+/// with the same name.
 pub(in crate::group) fn compare(offset: &mut GroupOffset, partition: Result<Arc<Partition>>) {
     let Ok(partition) = partition else { return };
     offset.committed.take_if(|committed| committed.check_topic(&offset.partition, partition.topic_id()).is_err());
-    // Where corrupt data hides the end, no end is better than one that is too small.
+    // If corruption hides the real end, report no end instead of one that is too small.
     let end = partition.check_end().and_then(|()| partition.high_watermark());
     (offset.start, offset.end) = (partition.log_start().ok(), end.ok());
 }
 
-/// Generation, assignor and members of a group.
+/// The generation, assignor and members of a group.
 type Membership = (i32, Option<String>, Vec<MemberDescription>);
 
 fn describe_classic(group: &ClassicGroup) -> Membership {
     let metadata = group.metadata();
     let members = metadata.members.into_iter().map(|member| MemberDescription {
-        // Members of other kinds than consumers have something else there.
+        // The assignments of other protocol types than `consumer` have another format.
         assignment: Assignment::decode(&member.assignment).map_or_else(|_| Vec::new(), |found| found.partitions),
         member_id: member.member_id,
         instance_id: member.instance_id,

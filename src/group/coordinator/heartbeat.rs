@@ -1,4 +1,4 @@
-//! The coordinator's part in groups whose partitions it shares out itself (KIP-848), and how members of any group leave.
+//! The coordinator's handling of groups with the consumer protocol (KIP-848), and of members that leave any group.
 
 use super::Coordinator;
 use crate::group::event::{ConsumerHeartbeat, HeartbeatAnswer, LeavingMember, MemberIdentity, Now, Refusal};
@@ -7,11 +7,12 @@ use crate::group::modern::{BrokerTopics, ModernGroup, TopicsImage};
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
 use crate::topic::PendingWrite;
 
-/// The records that an event asks for, and what is to be said about it.
+/// The result of an event in a KIP-848 group: the records to append, and the value for the caller.
 type Outcome<T> = Result<(Vec<CoordinatorRecord>, T), Refusal>;
 
 impl Coordinator {
-    /// Lets a member join or go on. What it is told is durable.
+    /// Handles a KIP-848 heartbeat, by which a member joins or stays in the group. The resulting records are durable on
+    /// return.
     pub(in crate::group) fn consumer_heartbeat(
         &self,
         group: &str,
@@ -28,33 +29,37 @@ impl Coordinator {
         Ok(answer)
     }
 
-    /// Does what time and the topics ask for in a group. What cannot be recorded is tried again later.
+    /// Applies expired timers and topic changes to a KIP-848 group. If the records cannot be written, a later call
+    /// retries.
     pub(in crate::group) fn catch_up(&self, group: &str) {
         let due = |machine: &mut GroupMachine, topics: &dyn TopicsImage, now| {
             Ok((machine.change_modern(group, |group| group.due(topics, now)), ()))
         };
         if let Err(Refusal::Unwritten(error)) = self.change_modern(group, false, due) {
-            tracing::warn!(group, "a change of the group cannot be recorded: {error}");
+            tracing::warn!(group, "cannot write a change of the group to __consumer_offsets, will retry: {error}");
         }
     }
 
-    /// Has an empty group of the other kind make room for a member, which `is_modern` or is not.
+    /// Prepares a group for a joining member: if the group is empty and has the other protocol, writes tombstones for
+    /// its membership records. `is_modern` is whether the member uses the consumer protocol.
     pub(in crate::group) fn make_room(&self, group: &str, is_modern: bool) -> Result<(), Refusal> {
         let records = self.state().machine.make_room(group, is_modern);
         if records.is_empty() {
             return Ok(());
         }
-        // Asked again under the lock that the records are written under: somebody may have joined.
+        // Compute the records again under the lock that covers the append, because a member may have joined meanwhile.
         let written = self.write(group, false, |machine, _| Ok(machine.make_room(group, is_modern)));
         written.map(drop).map_err(Refusal::Unwritten)
     }
 
-    /// Lets a member of this process go. A static one that `will_return` keeps its partitions until its session ends.
+    /// Removes an in-process member from its group. With `will_return`, a static member keeps its partitions until its
+    /// session expires.
     pub(in crate::group) fn leave(&self, group: &str, member: &MemberIdentity, will_return: bool) {
         self.links.lock().remove(&member.member_id);
         let MemberIdentity { member_id, instance_id, .. } = member.clone();
         let leaving = LeavingMember { member_id: Some(member_id), instance_id };
-        // Who is not in any more has what it wants. Classic groups are not told of those who will return.
+        // Errors are ignored: a member that is already gone need not leave. The classic protocol has no request for a
+        // temporary leave.
         if !will_return {
             self.remove(group, &[leaving]);
         } else {
@@ -62,7 +67,8 @@ impl Coordinator {
         }
     }
 
-    /// Lets a member of a modern group go. A static one that `will_return` keeps its partitions until its session ends.
+    /// Removes a member from a KIP-848 group. With `will_return`, a static member keeps its partitions until its
+    /// session expires.
     pub(crate) fn leave_modern(&self, group: &str, leaving: &LeavingMember, will_return: bool) -> Result<(), Refusal> {
         if !self.state().machine.is_modern(group) {
             return Err(Refusal::GroupIdNotFound);
@@ -74,7 +80,7 @@ impl Coordinator {
         self.change_modern(group, false, event).map(drop)
     }
 
-    /// Has members leave. One result for each, in their order.
+    /// Removes members from a group of either protocol. Returns one result for each member, in order.
     pub(crate) fn remove(&self, group: &str, leaving: &[LeavingMember]) -> Vec<Result<(), Refusal>> {
         if !self.state().machine.is_modern(group) {
             return self.handle(group, |machine, now| machine.leave(group, leaving, now));
@@ -92,8 +98,8 @@ impl Coordinator {
         }
     }
 
-    /// Has something happen to a modern group: records it, with all that follows from it at once, and wakes the members that
-    /// have to do something. The caller holds no lock.
+    /// Runs `event` on a KIP-848 group, appends its records and those of any immediate follow-up, such as a new target
+    /// assignment, and wakes the members that must act. The caller must not hold a lock.
     fn change_modern<T>(
         &self,
         group: &str,
@@ -108,7 +114,7 @@ impl Coordinator {
         while !records.is_empty() && written.is_ok() {
             concerned.extend(records.iter().filter_map(removed_member));
             written = self.append(&mut state, &partition, records, is_awaited).map(Some);
-            // Not before the time at which the records were applied.
+            // Read the clock again, so that `now` is not earlier than the time at which the records were applied.
             let now = self.now();
             records = state.machine.change_modern(group, |group| group.due(&topics, now));
         }

@@ -1,4 +1,18 @@
-//! The coordinator: runs the group machine over the topic `__consumer_offsets`.
+//! The group coordinator, which drives the group state machine and stores its records in `__consumer_offsets`.
+//!
+//! This file has the coordinator's state and lock, startup, the classic protocol and offset commits.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `heartbeat` | the consumer protocol (KIP-848), and leaving a group |
+//! | `timer` | heartbeats of in-process members, and timeouts |
+//! | `wire` | the entry points for remote clients |
+//! | `administration`, `offset_deletion` | describing groups; changing, deleting and expiring offsets |
+//! | `transactional` | offset commits in transactions |
+//! | `start_offsets` | initial offsets for partitions that are created after a group has subscribed |
+//! | `progress` | offsets of the engine's own readers |
+//! | `share` | the records that reserve a share group's name |
+//! | `partition_creation` | background creation of a group's offsets partition |
 
 pub(super) mod administration;
 mod heartbeat;
@@ -41,10 +55,10 @@ use crate::topic::{Partition, PendingWrite, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Timer, Waiter};
 
-/// Keeps the groups of a data directory. What is answered has been recorded before, and is as durable as the topic's setting
-/// asks for.
+/// The coordinator of all groups in a data directory. A response is sent only after its records are written and are as
+/// durable as `offsets.topic.durability` requires.
 ///
-/// User code never runs under its lock.
+/// User code never runs under the coordinator's lock.
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     pub(super) topics: Arc<Topics>,
@@ -52,9 +66,9 @@ pub(crate) struct Coordinator {
     pub(super) timer: Arc<Timer>,
     pub(super) log: OffsetsLog,
     state: Mutex<CoordinatorState>,
-    /// Members in this process.
+    /// The in-process members.
     pub(super) links: Mutex<Links>,
-    /// Partitions that the timer has to make.
+    /// Requests for the timer thread to create partitions of `__consumer_offsets`.
     pub(super) preparations: Mutex<Vec<Preparation>>,
 }
 
@@ -62,21 +76,22 @@ pub(crate) struct Coordinator {
 pub(super) struct CoordinatorState {
     pub(super) machine: GroupMachine,
     pub(super) unsettled: Unsettled,
-    /// Those who wait for an answer.
+    /// The classic join and sync requests that are waiting for a response.
     calls: HashMap<CallId, Arc<Call>>,
     next_call: u64,
 }
 
 impl Coordinator {
-    /// Replays `__consumer_offsets`, if it is there. Also returns the number of committed offsets that lay behind the
-    /// end of their partition and were set back to it: where `may_have_lost` says that the end of the partition may be
-    /// gone, such an offset counts records that were lost; elsewhere somebody wanted it there. `resumed` has the
-    /// ids of the producers whose transactions continue.
+    /// Replays `__consumer_offsets`, if it exists. `resumed` has the ids of the producers whose transactions continue.
+    ///
+    /// If `may_have_lost` returns true for a partition, a committed offset past its log end refers to lost records and
+    /// is clamped to the log end. In other partitions, such an offset was committed on purpose and is kept. The second
+    /// return value is the number of clamped offsets.
     ///
     /// # Errors
     ///
-    /// Why such an offset could not be set back. Nothing may be appended then: once the log has grown past the offset,
-    /// nobody could tell any more, and the group would pass over records.
+    /// Fails if an offset could not be clamped. Nothing may be appended then: once the log has grown past that offset,
+    /// the loss could no longer be detected, and the group would skip records.
     pub(crate) fn open(
         topics: &Arc<Topics>,
         clock: &Arc<dyn Clock>,
@@ -106,7 +121,7 @@ impl Coordinator {
         coordinator.log.correct_settings();
         let now = coordinator.now();
         coordinator.state.lock().machine.begin(now);
-        // Members in this process died with the one before: their groups are empty before anybody can join.
+        // In-process members died with the previous process. Remove them before any new member can join.
         coordinator.expire_members(now.instant);
         Ok((coordinator, clamped))
     }
@@ -118,14 +133,15 @@ impl Coordinator {
         let records = self.state().machine.clamp(log_end, self.clock.now());
         let count = records.len();
         let written = records.into_iter().map(|(group, record)| self.write(&group, true, |_, _| Ok(vec![record])));
-        let written: Vec<_> = written.collect::<Result<_>>()?; // all of them first: one sync is enough for a partition
+        let written: Vec<_> = written.collect::<Result<_>>()?; // append all before waiting, so that each partition needs only one sync
         written.iter().try_for_each(|written| written.wait())?;
         Ok(count + self.clamp_pending(log_end)?)
     }
 
-    /// Makes somebody who can join a group. `waiter` is woken when the group wants something or answers.
+    /// Creates an in-process member that has not joined yet. `waiter` is woken when the member must act or a response
+    /// arrives.
     pub(crate) fn member(self: &Arc<Self>, settings: MemberSettings, waiter: &Arc<Waiter>) -> Result<Member> {
-        self.log.partition(&settings.group)?; // made now, with no lock held, rather than in the middle of the first commit
+        self.log.partition(&settings.group)?; // create the partition now, with no lock held, instead of during the first commit
         Ok(Member::new(self, settings, waiter, self.clock.instant()))
     }
 
@@ -134,27 +150,27 @@ impl Coordinator {
             call.settle(Answer::Joined(Err(refusal)));
             return call;
         }
-        self.call(group, call, |machine, call, now| machine.join(group, call, request, now))
+        self.call(group, call, |machine, id, now| machine.join(group, id, request, now))
     }
 
     pub(super) fn sync(&self, group: &str, call: Arc<Call>, request: SyncGroup) -> Arc<Call> {
         if !request.assignments.is_empty() {
-            // The leader's: all members are recorded in one piece.
+            // This is the leader's request. All members go into one record, which may need a larger batch size limit.
             let len = self.state().machine.record_len_max(group, &request.assignments);
             if let Err(error) = self.log.make_room(len) {
                 call.settle(Answer::Synced(Err(Refusal::Unwritten(error))));
                 return call;
             }
         }
-        self.call(group, call, |machine, call, now| machine.sync(group, call, request, now))
+        self.call(group, call, |machine, id, now| machine.sync(group, id, request, now))
     }
 
-    /// A member shows that it is there.
+    /// Handles a heartbeat that only keeps the member's session alive. Works for both protocols.
     pub(crate) fn heartbeat(&self, group: &str, member: &MemberIdentity) -> result::Result<(), Refusal> {
         self.handle(group, |machine, now| (machine.heartbeat(group, member, now), Effects::default()))
     }
 
-    /// Nothing will be recorded any more: those who wait for an answer are told so.
+    /// Fails all requests that are waiting for a response, because nothing more will be written.
     pub(crate) fn close(&self) {
         let answers = {
             let mut state = self.state.lock();
@@ -166,11 +182,12 @@ impl Coordinator {
         }
     }
 
-    /// Does what groups wait for no longer at `now`.
+    /// Runs the timers of all groups that have a deadline at or before `now`.
     pub(super) fn expire_members(&self, now: Instant) {
         let due = self.state.lock().machine.due(now);
         for group in due {
-            // The disk may have kept the group before for long: the members of this one have not been silent meanwhile.
+            // The previous group may have waited long for the disk. Send the overdue heartbeats first, so that the
+            // delay expires no member of this group.
             let instant = self.clock.instant();
             self.beat(instant);
             self.handle(&group, |machine, now| ((), machine.expire(&group, Now { instant, ..now })));
@@ -195,7 +212,8 @@ impl Coordinator {
         call
     }
 
-    /// Has something happen to a group: records what follows from it, then tells everybody. The caller holds no lock.
+    /// Runs `event` on the state machine, appends the resulting classic group record, and then sends the responses and
+    /// notifications. The caller must not hold a lock.
     pub(super) fn handle<T>(&self, group: &str, event: impl FnOnce(&mut GroupMachine, Now) -> (T, Effects)) -> T {
         let mut state = self.state.lock();
         let now = self.now();
@@ -232,15 +250,16 @@ impl Coordinator {
         returned
     }
 
-    /// Appends what is to be known of a group after a restart.
+    /// Appends the metadata record of a classic group.
     fn record(&self, group: &str, metadata: &GroupMetadata) -> Result<PendingWrite> {
-        let partition = self.log.existing_partition(group)?.ok_or_else(|| unknown(group))?; // its members had it made
+        let partition = self.log.existing_partition(group)?.ok_or_else(|| unknown(group))?; // the partition was created before its members joined
         let record = CoordinatorRecord::GroupMetadata { group: group.to_owned(), metadata: Some(metadata.clone()) };
         let (offsets, outcome) = self.log.append(&partition, &[record], false);
         outcome.map(|()| PendingWrite::new(partition, offsets.last().map_or(0, |last| last + 1)))
     }
 
-    /// Answers those whose answers depend on a record.
+    /// Waits until `pending_write` is durable, and then sends the responses that depend on it. If the write fails, they
+    /// become errors. Does not wait if there are no responses.
     fn tell_when_durable(&self, recorded: &PendingWrite, answers: Vec<(Arc<Call>, Answer)>) {
         if answers.is_empty() {
             return recorded.partition().wake_waiters();
@@ -265,7 +284,7 @@ impl Coordinator {
         call.settle(answer);
     }
 
-    /// Has members in this process look at their group.
+    /// Wakes the in-process members among `members`, so that they check their group's state.
     pub(super) fn notify(&self, members: &[String]) {
         if members.is_empty() {
             return;
@@ -277,12 +296,14 @@ impl Coordinator {
         links.iter().for_each(|link| link.want());
     }
 
-    /// Commits offsets. `member` is `None` for a consumer with assigned partitions. `read` are the partitions that the
-    /// offsets were found in, if they were: an offset of one that was deleted means nothing in a new one of its name.
+    /// Commits offsets. The commit is in the log on return, and takes effect once it is durable.
     ///
-    /// The commit is in the log when this returns, and counts when it is durable. `is_awaited` says that the caller
-    /// [waits](PendingWrite::wait) for that at once. `is_kept` says that the member still has the partitions: between two
-    /// generations, when others are refused, nobody else reads them yet.
+    /// - `member` is `None` for a consumer with manually assigned partitions.
+    /// - `source_partitions` are the partitions that the offsets were read from, if any. The commit fails if one was
+    ///   deleted, because its offsets are not valid in a recreated topic.
+    /// - `is_awaited` means that the caller [waits](PendingWrite::wait) for durability immediately.
+    /// - `still_owned` means that the member still owns the partitions. The commit is then accepted even between two
+    ///   generations, because no other member reads them yet.
     pub(crate) fn commit(
         &self,
         group: &str,
@@ -294,7 +315,8 @@ impl Coordinator {
     ) -> result::Result<PendingWrite, Refusal> {
         let mut refusal = None;
         let written = self.write(group, is_awaited, |machine, now| {
-            // Under the lock, which who forgets a deleted topic takes after the deletion.
+            // These checks run under the lock. A topic deletion takes the same lock afterwards to delete the topic's
+            // offsets.
             let topic_ids = self.find_topics(offsets)?;
             read.iter().try_for_each(|partition| partition.check_exists())?;
             let checked = match machine.commit(group, member, offsets, &BrokerTopics::new(&self.topics), now) {
@@ -315,11 +337,12 @@ impl Coordinator {
         }
     }
 
-    /// The ids of the topics that offsets are committed for.
+    /// Returns the topic id for each of `offsets`.
     ///
     /// # Errors
     ///
-    /// `UnknownTopicOrPartition`, and `InconsistentTopicId` for an offset that was found in an earlier topic of the name.
+    /// `UnknownTopicOrPartition`, or `InconsistentTopicId` for an offset that was read from an earlier topic with the
+    /// same name.
     pub(super) fn find_topics(&self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<Vec<Uuid>> {
         let find = |(name, offset): &(TopicPartition, OffsetAndMetadata)| {
             let topic_id = self.topics.partition(name)?.topic_id();
@@ -328,7 +351,8 @@ impl Coordinator {
         offsets.iter().map(find).collect()
     }
 
-    /// The committed offsets of a group, in the order asked for. Waits for commits that are under way.
+    /// Returns a group's committed offsets, in the order of `partitions`. Waits for the group's commits that are not
+    /// durable yet.
     pub(crate) fn committed(
         &self,
         group: &str,
@@ -338,20 +362,20 @@ impl Coordinator {
         Ok(known.into_iter().map(|known| known.filter(|known| !has_yet_to_begin(known))).collect())
     }
 
-    /// The same, and where the group [has yet to begin](has_yet_to_begin).
+    /// Like [`committed`](Self::committed), but also returns [start placeholders](has_yet_to_begin).
     pub(crate) fn known_place(
         &self,
         group: &str,
         partitions: &[TopicPartition],
     ) -> Result<Vec<Option<OffsetAndMetadata>>> {
         self.log.existing_partition(group)?;
-        // Whoever takes over begins behind the last commit, also if nobody has waited for that.
+        // A new owner must start after the last commit, even if the committing member did not wait for it.
         let underway = self.state().unsettled.of_group(group);
         if let Some(underway) = underway {
-            let _ = underway.wait(); // one that fails does not count, which whoever made it is told
+            let _ = underway.wait(); // a failed commit does not take effect, and the committer gets the error
         }
         let state = self.state();
-        // An offset of a topic that was deleted is none of one that has its name by now.
+        // An offset of a deleted topic is not valid for a recreated topic with the same name.
         let is_of_topic = |name: &TopicPartition, committed: &OffsetAndMetadata| {
             let partition = self.topics.partition(name);
             !partition.is_ok_and(|partition| committed.check_topic(name, partition.topic_id()).is_err())
@@ -360,22 +384,24 @@ impl Coordinator {
         Ok(partitions.iter().map(committed).collect())
     }
 
-    /// Writes the records that `decide` asks for, in the order of the log in which they were found valid.
+    /// Calls `decide` and appends the records that it returns, both under the coordinator's lock. Records therefore
+    /// reach the log in the order in which they were validated.
     pub(super) fn write(
         &self,
         group: &str,
         is_awaited: bool,
         decide: impl FnOnce(&mut GroupMachine, Now) -> Result<Vec<CoordinatorRecord>>,
     ) -> Result<PendingWrite> {
-        let partition = self.log.partition(group)?; // before the lock: it may have to be made
+        let partition = self.log.partition(group)?; // before taking the lock, because this may create the partition
         let mut state = self.state();
         let now = self.now();
         let records = decide(&mut state.machine, now)?;
         self.append(&mut state, &partition, records, is_awaited)
     }
 
-    /// Writes what `decide` asks for in each of many groups, few at a time, so that others come in between. What fails does not
-    /// keep the other groups from it; the first error is returned. Durable when it returns.
+    /// Appends the records that `decide` returns for each of the groups `names`. The lock is released after every few
+    /// groups, so that other requests can run. A failure does not stop the other groups, and the first error is
+    /// returned. Durable on return.
     pub(super) fn write_for_each(
         &self,
         names: &[String],
@@ -387,7 +413,7 @@ impl Coordinator {
             let mut wanted: BTreeMap<i32, (Arc<Partition>, Vec<_>)> = BTreeMap::new();
             for name in names {
                 let records = decide(&state, name, self.now().timestamp);
-                // Of a group whose records could not be read nobody knows what to write.
+                // Skip a group whose partition could not be replayed, because its state is unknown.
                 let Ok(Some(partition)) = self.log.existing_partition(name) else { continue };
                 if !records.is_empty() {
                     let place = wanted.entry(partition.name().partition());
@@ -396,7 +422,7 @@ impl Coordinator {
             }
             for (number, (partition, records)) in wanted {
                 match self.append(&mut state, &partition, records, true) {
-                    Ok(written) => _ = recorded.insert(number, written), // the last of each partition covers the others
+                    Ok(written) => _ = recorded.insert(number, written), // waiting for the last write of a partition covers the earlier ones
                     Err(error) => outcome = outcome.and(Err(error)),
                 }
             }
@@ -404,7 +430,8 @@ impl Coordinator {
         recorded.into_values().fold(outcome, |outcome, recorded| outcome.and(recorded.wait()))
     }
 
-    /// Appends records of groups that have theirs in `partition`, and takes note of them.
+    /// Appends `records`, which must all belong to `partition`. They are applied to the state machine, or queued until
+    /// they are durable.
     pub(super) fn append(
         &self,
         state: &mut CoordinatorState,
@@ -416,16 +443,17 @@ impl Coordinator {
         let had_failed = has_failed();
         let (offsets, outcome) = self.log.append(partition, &records, is_awaited);
         let end = offsets.last().map_or(Offset::MIN, |last| last + 1);
-        let may_be_there = outcome.is_err() && !had_failed && has_failed(); // a failed log refuses at once
+        let may_be_there = outcome.is_err() && !had_failed && has_failed(); // a log that had already failed writes nothing
         let CoordinatorState { machine, unsettled, .. } = state;
-        // What failed may be in the log all the same: it stands behind the rest for ever.
+        // Records whose append failed may still be in the log. `Offset::MAX` keeps them queued forever, after all
+        // others.
         let offsets =
             offsets.into_iter().chain(may_be_there.then(|| std::iter::repeat(Offset::MAX)).into_iter().flatten());
         unsettled.push(partition, offsets.zip(records), machine, self.now());
         outcome.map(|()| PendingWrite::new(Arc::clone(partition), end))
     }
 
-    /// The state, with all commits that count by now.
+    /// Locks the state, and first applies the commits that have become durable.
     pub(super) fn state(&self) -> MutexGuard<'_, CoordinatorState> {
         let mut state = self.state.lock();
         let CoordinatorState { machine, unsettled, .. } = &mut *state;
@@ -437,41 +465,41 @@ impl Coordinator {
         Now { instant: self.clock.instant(), timestamp: self.clock.now() }
     }
 
-    /// Has the timer look at the groups at `at` at the latest.
+    /// Schedules the coordinator's timer to run no later than `at`.
     pub(super) fn look_again_at(&self, at: Instant) {
         self.timer.wake_at(self, at);
     }
 
-    /// Has the timer look after a member in this process at `at`.
+    /// Schedules the next heartbeat or poll timeout check of an in-process member for `at`.
     pub(super) fn look_after_at(&self, link: &Arc<Link>, at: Instant) {
         self.links.lock().look_at(link, at);
         self.look_again_at(at);
     }
 
-    /// Creates the topic, with another number of partitions than the first commit would create it with.
+    /// Creates `__consumer_offsets` with `partitions` partitions instead of the configured number.
     #[cfg(feature = "simulation")]
     pub(crate) fn create_offsets_topic(&self, partitions: i32) -> Result<()> {
         self.log.create(partitions)
     }
 
-    /// Replaces each of the assignors by which it shares out. Called before there are groups, which keep theirs.
+    /// Replaces each server-side assignor. Must be called before any group exists, because groups keep their assignors.
     #[cfg(feature = "simulation")]
     pub(crate) fn replace_assignors(&self, replace: impl Fn(Arc<dyn PartitionAssignor>) -> Arc<dyn PartitionAssignor>) {
         self.state.lock().machine.replace_assignors(replace);
     }
 }
 
-/// Groups that are looked at while others wait for the lock.
+/// The number of groups that a bulk operation processes before it releases the lock.
 const GROUPS_AT_A_TIME: usize = 100;
 
 impl CoordinatorState {
     fn take_calls(&mut self, answers: Vec<(CallId, Answer)>) -> Vec<(Arc<Call>, Answer)> {
-        answers.into_iter().filter_map(|(call, answer)| Some((self.calls.remove(&call)?, answer))).collect()
+        answers.into_iter().filter_map(|(id, answer)| Some((self.calls.remove(&id)?, answer))).collect()
     }
 }
 
-/// Commits with the ids of the topics that they are for, both in the same order: an offset means nothing in a later topic of the
-/// name.
+/// Sets the topic id of each offset commit record from `topic_ids`, which has the same order. The id keeps the offset
+/// from being used for a recreated topic.
 pub(super) fn in_their_topics(mut records: Vec<CoordinatorRecord>, topic_ids: Vec<Uuid>) -> Vec<CoordinatorRecord> {
     for (record, id) in records.iter_mut().zip(topic_ids) {
         if let CoordinatorRecord::OffsetCommit { committed: Some(committed), .. } = record {

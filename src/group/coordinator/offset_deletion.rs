@@ -1,4 +1,4 @@
-//! When what groups have committed is forgotten: with its topic, with its group, or after a time without use.
+//! Deletion of committed offsets: with their topic, with their group, or when they expire.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,12 +10,13 @@ use crate::group::record::{CommittedOffset, CoordinatorRecord};
 use crate::types::Timestamp;
 
 impl Coordinator {
-    /// Forgets all offsets committed for partitions of a topic that is not there any more. Durable when it returns.
+    /// Deletes all committed offsets of a deleted topic. Durable on return.
     ///
-    /// Groups whose records could not be replayed keep theirs: nobody knows which. Where a commit failed that may be in
-    /// the log, and nothing can be written behind it, this fails: the next open reads what is there.
+    /// Groups whose records could not be replayed keep their offsets, because those are unknown. If a failed commit may
+    /// be in the log and no tombstone can be appended after it, this fails, and the next open reads whatever the log
+    /// has.
     ///
-    /// Rule: `GroupCoordinator.onPartitionsDeleted`.
+    /// Follows Kafka's `GroupCoordinator.onPartitionsDeleted`.
     pub(crate) fn forget_topic(&self, topic: &str) -> Result<()> {
         let mut recorded = Vec::new();
         {
@@ -29,8 +30,8 @@ impl Coordinator {
         recorded.into_iter().try_for_each(|recorded| recorded.wait())
     }
 
-    /// Forgets a group: its offsets, and what is recorded of its members. Durable when it returns; an error can leave a part
-    /// of the offsets.
+    /// Deletes a group's offsets and membership records. Durable on return. After an error, some of the offsets may
+    /// remain.
     pub(crate) fn delete(&self, group: &str) -> Result<()> {
         let Some(partition) = self.log.existing_partition(group)? else { return Err(unknown(group)) };
         let recorded = {
@@ -41,9 +42,11 @@ impl Coordinator {
         recorded.wait()
     }
 
-    /// Says in the log which groups had yet to read what was deleted since the last call, and counts it in their descriptions. How
-    /// far a group has read its consumers tell, else what it has committed; what it has committed since the deletion it had read
-    /// before.
+    /// Finds the groups that had not read the records deleted since the last call. Logs a warning for each, and adds to
+    /// its `deleted_unread` count.
+    ///
+    /// A group's progress is the position of its consumers if they report one, and otherwise its committed offset.
+    /// Records that it has committed since the deletion count as read.
     pub(crate) fn note_deletions(&self) {
         let mut by_group: BTreeMap<String, (u64, usize)> = BTreeMap::new();
         for (partition, deleted) in self.topics.usage().take_deleted() {
@@ -60,11 +63,12 @@ impl Coordinator {
         }
     }
 
-    /// Forgets what groups have committed and not used for `retention`. What fails does not keep the other groups from it,
-    /// and is tried again by the next call; the first error is returned.
+    /// Deletes the committed offsets that have been unused for `retention`. A failure does not stop the other groups,
+    /// and the next call retries it. Returns the first error.
     ///
-    /// After an unexpected forward jump of the wall clock, the age of a commit is unknown. Commits from before the jump are then
-    /// rewritten with the new time, which restarts their retention. Recurring pauses of the machine only delay expiry.
+    /// After an unexpected forward jump of the wall clock, the age of a commit is unknown. Commits from before the jump
+    /// are then rewritten with the new time, which restarts their retention. Recurring pauses of the machine only delay
+    /// expiry.
     pub(crate) fn expire(&self, retention: Duration) -> Result<()> {
         let (expiry_time, jumped_at) = (self.topics.expiry_time(), self.topics.clock_jumped_at());
         let names = self.state().machine.names();
@@ -76,12 +80,13 @@ impl Coordinator {
 }
 
 impl CoordinatorState {
-    /// The records that commit anew, at `now`, what could get old and was committed before `jumped_at`.
+    /// Returns records that recommit, with the timestamp `now`, each offset that can expire and was committed before
+    /// `jumped_at`.
     fn committed_anew(&self, group: &str, jumped_at: Timestamp, now: Timestamp) -> Vec<CoordinatorRecord> {
         let since = Duration::from_millis(u64::try_from(now - jumped_at).unwrap_or(0) + 1);
         let mut records = self.over(group, now, since);
         records.retain_mut(|record| {
-            let Some((_, partition)) = record.committed_partition() else { return false }; // who was in it stays known
+            let Some((_, partition)) = record.committed_partition() else { return false }; // drop the membership tombstones
             let CoordinatorRecord::OffsetCommit { committed, .. } = record else { return false };
             let known = self.machine.group(group).and_then(|group| group.offsets.get(&partition)).cloned();
             *committed = known.map(|known| CommittedOffset { commit_timestamp: now, expire_timestamp: None, ..known });
@@ -90,13 +95,14 @@ impl CoordinatorState {
         records
     }
 
-    /// The records that forget what is over of a group at `now`.
+    /// Returns tombstones for a group's offsets that have expired at `now`, and for the group itself if nothing is
+    /// left.
     fn over(&self, group: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
         let records = self.machine.over(group, now, retention);
         if records.is_empty() {
             return records;
         }
-        // What was committed a moment ago is in use, though it does not count yet, and so is its group.
+        // An offset with a commit that has not taken effect yet is in use, so neither it nor its group may expire.
         let fresh: Vec<_> = self.unsettled.keys().filter(|(name, _)| *name == group).collect();
         let is_fresh =
             |record: &CoordinatorRecord| record.committed_partition().is_some_and(|key| fresh.contains(&key));

@@ -1,10 +1,11 @@
-//! Making the partition that records a group on the thread of the timer, for a task that must not wait for the disk.
+//! Creation of a group's offsets partition on the timer thread, for async tasks that must not block on the disk.
 
 use super::Coordinator;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::wait::Waiter;
 
-/// A partition that somebody waits for. Dropping it says that the wait is over, however it ended.
+/// A request to create a group's offsets partition. Dropping it sets the completion flag and wakes the waiter, whether
+/// or not the creation succeeded.
 #[derive(Debug)]
 pub(in crate::group) struct Preparation {
     group: String,
@@ -20,8 +21,12 @@ impl Drop for Preparation {
 }
 
 impl Coordinator {
-    /// Has the partition that records `group` made, and `waiter` woken when what is returned has become true. Then whoever joins
-    /// the group finds the partition, or learns why it could not be made. `None` if there is nothing to wait for.
+    /// Asks the timer thread to create the offsets partition of `group`. The returned flag becomes true when the
+    /// attempt has finished, and `waiter` is then woken. A member that joins afterwards either finds the partition or
+    /// gets the creation error.
+    ///
+    /// Returns `None` if there is nothing to wait for: the partition exists or is unavailable, or the timer has no
+    /// thread.
     pub(crate) fn prepare(&self, group: &str, waiter: &Arc<Waiter>) -> Option<Arc<AtomicBool>> {
         let is_missing = matches!(self.log.existing_partition(group), Ok(None));
         if !is_missing || !self.timer.has_thread() {
@@ -37,7 +42,7 @@ impl Coordinator {
     pub(super) fn make_what_is_awaited(&self) {
         let awaited = std::mem::take(&mut *self.preparations.lock());
         for preparation in awaited {
-            let _ = self.log.partition(&preparation.group); // who joins tries again, and is told
+            let _ = self.log.partition(&preparation.group); // on failure, the joining member retries and gets the error
         }
     }
 }
@@ -56,7 +61,7 @@ mod tests {
     use crate::sys::FaultyDisk;
 
     #[test]
-    fn a_task_goes_on_while_the_disk_makes_what_the_first_group_needs() {
+    fn async_poll_does_not_block_while_the_offsets_partition_is_created() {
         for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
             let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
             let faults = disk.faults();

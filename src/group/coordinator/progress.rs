@@ -1,4 +1,4 @@
-//! How far the engine's own readers have come.
+//! Offset commits of the engine's own readers.
 
 use super::Coordinator;
 use crate::error::Result;
@@ -7,8 +7,8 @@ use crate::group::record::CommittedOffset;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 impl Coordinator {
-    /// Commits offsets, each with a text, for a group that only the engine uses: all of them or none. They stay however long
-    /// nothing follows, and whatever the settings say about texts. Durable when it returns.
+    /// Atomically commits offsets, each with a metadata string, for a group that only the engine uses. These offsets
+    /// never expire, and `offset.metadata.max.bytes` does not apply. Durable on return.
     pub(crate) fn note_progress(&self, group: &str, offsets: &[(TopicPartition, Offset, String)]) -> Result<()> {
         let recorded = self.write(group, true, |_, now| {
             let record = |(partition, offset, text): &(TopicPartition, Offset, String)| {
@@ -27,8 +27,9 @@ impl Coordinator {
         recorded.wait()
     }
 
-    /// Commits offsets, each with a text, that expire like any others. One with a topic's id is left out if that topic is gone, and
-    /// one without needs no topic. Durable when it returns.
+    /// Commits the mirror's offsets, each with a metadata string. They expire like ordinary offsets. An entry with a
+    /// topic id is skipped if that topic no longer exists. An entry without one needs no local topic. Durable on
+    /// return.
     #[cfg(feature = "kafka")]
     pub(crate) fn note_places(
         &self,
@@ -36,7 +37,8 @@ impl Coordinator {
         places: &[(&TopicPartition, Option<uuid::Uuid>, Offset, &str)],
     ) -> Result<()> {
         let recorded = self.write(group, true, |_, now| {
-            // Under the lock, which who forgets a deleted topic takes after the deletion.
+            // This check runs under the lock. A topic deletion takes the same lock afterwards to delete the topic's
+            // offsets.
             let is_there = |name, id| self.topics.partition(name).is_ok_and(|partition| partition.topic_id() == id);
             let places = places.iter().filter(|(name, id, ..)| id.is_none_or(|id| is_there(name, id)));
             let records = places.map(|&(name, id, offset, text)| {

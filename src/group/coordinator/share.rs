@@ -1,5 +1,5 @@
-//! What the coordinator knows of share groups: that a name is one's, and which partitions have state. The rest is in
-//! `crate::share`.
+//! The coordinator's part of share groups: reserving the group's name, and listing the partitions that have share
+//! state. Everything else is in `crate::share`.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,13 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::group::{Group, Kind};
 use crate::group::record::{CoordinatorRecord, GroupEpoch, ShareGroupRecord, SharedTopic, SharedTopics};
 
-/// What is recorded of a share group.
+/// The state of a share group that is stored in `__consumer_offsets`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::group) struct ShareGroup {
     epoch: Option<GroupEpoch>,
     topics: Option<SharedTopics>,
-    /// Types and members of the records that a Kafka broker has left.
+    /// The record type and member id of each membership record that a Kafka broker wrote. They are kept only so that
+    /// they can be tombstoned.
     members: BTreeSet<(i16, Option<String>)>,
 }
 
@@ -23,12 +24,13 @@ impl ShareGroup {
         self.epoch.is_none() && self.topics.is_none() && self.members.is_empty()
     }
 
-    /// The partitions that have state.
+    /// Returns the topics and partitions for which the group has share state.
     pub(in crate::group) fn shared_topics(&self) -> &[SharedTopic] {
         self.topics.as_ref().map_or(&[], |topics| &topics.initialized)
     }
 
-    /// In the order that Kafka asks for: what a member has goes before it, the group last.
+    /// Returns the tombstones that delete the group, in the order that Kafka requires: a member's assignments before
+    /// the member, and the group epoch last.
     pub(in crate::group) fn tombstones(&self, name: &str) -> Vec<CoordinatorRecord> {
         let of_member = |(record_type, member_id): &(i16, Option<String>)| ShareGroupRecord::Members {
             record_type: *record_type,
@@ -62,8 +64,8 @@ impl Group {
         }
     }
 
-    /// What is recorded behind a share group is that of consumers who have its name: versions that did not know share groups
-    /// let them take that of one of Kafka's.
+    /// Turns a share group into a simple group, when a consumer group's record follows it in the log. Versions without
+    /// share groups let consumers use the name of a share group that Kafka had created.
     pub(in crate::group) fn take_from_share(&mut self) {
         if let Kind::Share(_) = self.kind {
             self.kind = Kind::Simple;
@@ -72,11 +74,12 @@ impl Group {
 }
 
 impl Coordinator {
-    /// Makes the name that of a share group, if it is free. Durable when it returns.
+    /// Reserves `name` for a share group, unless it already is one. Durable on return.
     ///
     /// # Errors
     ///
-    /// `InconsistentGroupProtocol` if it is another group's, and what the log of the group answers.
+    /// `InconsistentGroupProtocol` if another kind of group has the name, or an error from the group's offsets
+    /// partition.
     pub(crate) fn begin_share_group(&self, name: &str) -> Result<()> {
         let recorded = self.write(name, true, |machine, _| match machine.group(name).map(|group| &group.kind) {
             Some(Kind::Share(_)) => Ok(Vec::new()),
@@ -90,7 +93,7 @@ impl Coordinator {
         recorded.wait()
     }
 
-    /// Takes note of the partitions that have state.
+    /// Appends the list of partitions for which the share group has state. Does not wait for a sync.
     pub(crate) fn record_shared_topics(&self, name: &str, initialized: Vec<SharedTopic>) -> Result<()> {
         let record = ShareGroupRecord::Topics(Some(SharedTopics { initialized, ..SharedTopics::default() }));
         let record = CoordinatorRecord::ShareGroup { group: name.to_owned(), record };
@@ -112,12 +115,12 @@ impl Coordinator {
         self.log.is_whole()
     }
 
-    /// Whether the name is that of a share group.
+    /// Returns whether `name` is a share group.
     pub(crate) fn is_share_group(&self, name: &str) -> bool {
         self.state().machine.group(name).is_some_and(|group| matches!(group.kind, Kind::Share(_)))
     }
 
-    /// Forgets a share group, whose state is gone already. Durable when it returns.
+    /// Deletes a share group's records, after its share state has been deleted. Durable on return.
     pub(crate) fn delete_share_group(&self, name: &str) -> Result<()> {
         let recorded = self.write(name, true, |machine, _| match machine.group(name).map(|group| &group.kind) {
             Some(Kind::Share(group)) => Ok(group.tombstones(name)),
@@ -135,9 +138,9 @@ mod tests {
         ShareGroupRecord::Members { record_type, member_id: member_id.map(str::to_owned), is_there }
     }
 
-    /// A broker refuses to load what goes in another order.
+    /// A Kafka broker fails to load the partition if the tombstones are in another order.
     #[test]
-    fn what_kafka_knows_of_members_goes_before_the_group() {
+    fn member_tombstones_precede_the_group_tombstone() {
         let mut group = Group::default();
         group.apply_share(ShareGroupRecord::Epoch(Some(GroupEpoch { epoch: 1, metadata_hash: 0 })));
         for (record_type, member_id) in

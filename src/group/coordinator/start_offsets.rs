@@ -1,10 +1,12 @@
-//! Where groups begin in partitions that come after they have subscribed.
+//! Start offsets for partitions that are created after a group has subscribed to their topic.
 //!
-//! Such a partition is read from its beginning, whatever `auto.offset.reset` says, or the group would lose its first records.
-//! Who has subscribed is known as long as the broker is open. For the next one offset 0 is committed when the partition comes,
-//! for all groups that have committed nothing there: that costs a write where partitions are created, and only if somebody
-//! wants them. Kafka would go on from there, too. `Consumer::committed` does not return that commit, since no application has
-//! made it; it stands in the description of the group, with its lag.
+//! Such a partition is read from offset 0 regardless of `auto.offset.reset`, because the group would otherwise miss its
+//! first records. Subscriptions are tracked only in memory. So that the rule survives a restart, creating a partition
+//! commits offset 0 as a *start placeholder* for each subscribed group that has no commit there. This costs one write
+//! when partitions are created, and only if a group subscribes to them. Kafka would also resume from that offset.
+//!
+//! `Consumer::committed` does not return a placeholder, because no application committed it. The group's description
+//! does show it, with its lag.
 
 use std::collections::HashSet;
 
@@ -17,12 +19,15 @@ use crate::topic::{Partition, Topic, is_internal};
 use crate::types::{Timestamp, TopicPartition};
 
 impl Coordinator {
-    /// Takes note since when a member of `group` has subscribed to something, and tells it since when the group has.
+    /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern, with the topics
+    /// version since which the member has subscribed to it. On return, each entry has the earliest such version in the
+    /// group.
     pub(crate) fn share_subscribed(&self, group: &str, wishes: &mut [(Arc<str>, u64)]) {
         let since = wishes.iter().map(|(_, since)| *since).min();
         self.state().machine.share_subscribed(group, wishes);
         if since.is_some_and(|since| since < self.topics.version()) {
-            // What came meanwhile was created before the group could be asked.
+            // Partitions created since that version were missed, because the coordinator did not know of the
+            // subscription yet.
             let is_new = |topic: &&Arc<Topic>| {
                 let last = topic.partitions().last().map(|last| last.came_with());
                 since < last && !is_internal(topic.name())
@@ -31,8 +36,8 @@ impl Coordinator {
         }
     }
 
-    /// Has the groups that had subscribed to a topic begin at the beginning of the partitions that came later. Durable when it
-    /// returns, as far as the disk allows: what fails is known until the broker closes.
+    /// Commits a start placeholder in each partition of `topic` that was created after a group subscribed to it.
+    /// Durable on return. A failure is only logged: the subscription is still known in memory until the broker closes.
     pub(crate) fn begin_with(&self, topic: &Topic) {
         let (wishes, groups) = {
             let state = self.state();
@@ -43,13 +48,15 @@ impl Coordinator {
         let begun = self.write_for_each(&groups, |state, group, now| state.beginnings(group, topic, &wishes, now));
         if let Err(error) = begun {
             let topic = topic.name();
-            tracing::warn!(%topic, "where groups begin in new partitions could not be committed: {error}");
+            tracing::warn!(%topic, "cannot commit offset 0 for the groups that subscribe to new partitions; after a restart they will \
+             start at auto.offset.reset: {error}");
         }
     }
 }
 
 impl CoordinatorState {
-    /// The records by which a group that has subscribed to one of `wishes` begins in what came later.
+    /// Returns the start placeholders for `group`: one for each partition of `topic` that has no commit and was created
+    /// after the group subscribed to one of `subscriptions`.
     fn beginnings(&self, group: &str, topic: &Topic, wishes: &[String], now: Timestamp) -> Vec<CoordinatorRecord> {
         let Some(since) = self.machine.subscribed_since(group, wishes) else { return Vec::new() };
         let underway: HashSet<_> =
@@ -68,7 +75,8 @@ impl CoordinatorState {
             expire_timestamp: None,
             topic_id: Some(topic_id),
         };
-        // Between two writes the topic may go, and what was committed for it before is forgotten then.
+        // The topic may have been deleted since the previous write. Its offsets are then already deleted, so add no new
+        // ones.
         let is_there = |partition: &&Arc<Partition>| since < partition.came_with() && partition.check_exists().is_ok();
         let new = topic.partitions().iter().filter(is_there);
         let open = new.map(|partition| partition.name()).filter(is_open);
@@ -76,20 +84,22 @@ impl CoordinatorState {
     }
 }
 
-/// Whether a commit only says that the group had subscribed before the partition came.
+/// Returns whether a commit is only a start placeholder, which means that the group subscribed before the partition was
+/// created.
 pub(crate) fn has_yet_to_begin(committed: &OffsetAndMetadata) -> bool {
     committed.offset() == 0 && committed.metadata() == YET_TO_BEGIN
 }
 
-/// What is committed with the offset, so that nobody takes it for a commit of the application.
+/// The metadata string that distinguishes a start placeholder from an application's commit. It is stored on disk.
 const YET_TO_BEGIN: &str = "subscribed before the partition came";
 
-/// Whether something that a group has subscribed to is a pattern. No topic's name begins like one.
+/// Returns whether a subscription entry is a pattern. Patterns start with a backslash, which topic names cannot
+/// contain.
 pub(in crate::group) fn is_pattern(wish: &str) -> bool {
     wish.starts_with('\\')
 }
 
-/// Whether it is one that stands for this topic.
+/// Returns whether a subscription entry is a pattern that matches `topic`.
 pub(in crate::group) fn is_pattern_of(wish: &str, topic: &str) -> bool {
     is_pattern(wish) && TopicPattern::new(wish).is_ok_and(|pattern| pattern.matches(topic))
 }

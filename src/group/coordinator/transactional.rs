@@ -1,4 +1,4 @@
-//! Committing offsets in a transaction.
+//! Offset commits inside a transaction.
 
 use std::collections::HashSet;
 
@@ -13,19 +13,21 @@ use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
 
-/// Offsets that count if a transaction is committed.
+/// An offset commit that takes effect only if its transaction commits.
 #[derive(Debug)]
 pub(crate) struct TransactionalCommit<'a> {
     pub(crate) group: &'a str,
-    /// `None` for a consumer with assigned partitions.
+    /// `None` for a consumer with manually assigned partitions.
     pub(crate) member: Option<MemberIdentity>,
-    /// Whether it may be a member without saying which, as Kafka's clients before KIP-447.
+    /// Whether a commit without `member` is accepted while the group has members. Kafka's clients before KIP-447 send
+    /// no member id.
     pub(crate) may_be_nameless: bool,
     pub(crate) offsets: &'a [(TopicPartition, OffsetAndMetadata)],
 }
 
 impl Coordinator {
-    /// The partition that has the offsets of `group`, made if there is none. The caller holds no lock.
+    /// Returns the partition of `__consumer_offsets` for `group`, creating it if necessary. The caller must not hold a
+    /// lock.
     pub(crate) fn offsets_partition(&self, group: &str) -> Result<Arc<Partition>> {
         self.log.partition(group)
     }
@@ -43,7 +45,7 @@ impl Coordinator {
         let topic_ids = self.find_topics(offsets).map_err(Refusal::Unwritten)?;
         let machine = &mut state.machine;
         let records = match machine.commit(group, member.as_ref(), offsets, &BrokerTopics::new(&self.topics), now) {
-            // Whoever gets the partitions waits for the end of the transaction.
+            // Safe during a rebalance, because the next owner of the partitions waits for the transaction to end.
             Err(Refusal::RebalanceInProgress) => machine.commit_records(group, offsets, now),
             Err(Refusal::UnknownMemberId) if member.is_none() && may_be_nameless => {
                 machine.commit_records(group, offsets, now)
@@ -78,7 +80,7 @@ impl Coordinator {
         Ok(count)
     }
 
-    /// The markers behind a producer's offsets are durable.
+    /// Applies or discards the offsets of a producer's transaction. Called once its markers are durable.
     pub(crate) fn end_transaction(&self, producer_id: i64, commits: bool) {
         let (mut state, now) = (self.state(), self.now());
         for record in state.unsettled.pending.end(producer_id, commits) {
@@ -86,8 +88,8 @@ impl Coordinator {
         }
     }
 
-    /// The partitions for which `group` has an offset in an open transaction. To be asked before the committed offsets are: the
-    /// transaction may end in between.
+    /// Returns the partitions for which `group` has an offset in an open transaction. Call this before reading the
+    /// committed offsets, because the transaction may end between the two calls.
     pub(crate) fn unstable(&self, group: &str) -> HashSet<TopicPartition> {
         let state = self.state();
         let of_group = state.unsettled.pending.keys().filter(|(name, _)| *name == group);

@@ -1,4 +1,5 @@
-//! Members and administrators in other processes. They say themselves who they are, and send their own heartbeats.
+//! The coordinator operations that the server needs for remote members and admin clients. Unlike in-process members,
+//! remote members supply their own identity and send their own heartbeats.
 
 use super::{Coordinator, in_their_topics};
 use crate::client::{OffsetAndMetadata, TopicPattern};
@@ -18,19 +19,19 @@ use crate::topic::{Partition, PendingWrite};
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
-/// A group of this size takes no new member from another process, whatever the broker's settings allow.
+/// The group size at which new remote members are rejected, regardless of the broker's settings.
 const SIZE_MAX: usize = 1000;
 
-/// The members of a group, as its protocol has them.
+/// The membership of a group, in the form of its protocol.
 pub(crate) enum Members {
-    /// It has only offsets.
+    /// The group has committed offsets but no membership state.
     Nobody,
     Classic(GroupState, GroupMetadata),
     Modern(ConsumerGroupDescription),
 }
 
 impl Coordinator {
-    /// Lets a member take part in the next generation. `waiter` is woken when the call has its answer.
+    /// Handles a remote `JoinGroup` request. `waiter` is woken when the response is ready.
     pub(crate) fn join_remote(
         &self,
         group: &str,
@@ -44,7 +45,7 @@ impl Coordinator {
         Ok(self.join(group, Call::new(waiter, None), request))
     }
 
-    /// Lets a member ask for its assignment. `waiter` is woken when the call has its answer.
+    /// Handles a remote `SyncGroup` request. `waiter` is woken when the response is ready.
     pub(crate) fn sync_remote(
         &self,
         group: &str,
@@ -52,10 +53,11 @@ impl Coordinator {
         waiter: &Arc<Waiter>,
     ) -> Result<Arc<Call>, Refusal> {
         let call = self.sync(group, Call::new(waiter, None), request);
-        self.settle(group).map(|()| call) // who comes right behind the leader is answered at once
+        // A request that arrives just after the leader's gets its response before the record is durable, so wait.
+        self.settle(group).map(|()| call)
     }
 
-    /// Lets a member of a modern group join or go on. What it is told is durable.
+    /// Handles a remote `ConsumerGroupHeartbeat` request (KIP-848). The resulting records are durable on return.
     pub(crate) fn heartbeat_remote(
         &self,
         group: &str,
@@ -64,7 +66,7 @@ impl Coordinator {
         if request.member_epoch == 0 {
             self.check_size(group, &request.member_id, request.instance_id.as_deref())?;
         }
-        // The group compiles it while all groups wait.
+        // The pattern is compiled under the coordinator's lock, which blocks all groups.
         if request.pattern.as_deref().is_some_and(TopicPattern::is_large) {
             let reason = r"it is too large: shorten it, or write [a-zA-Z0-9_] for \w".to_owned();
             return Err(Refusal::InvalidRegularExpression { reason });
@@ -72,7 +74,8 @@ impl Coordinator {
         self.consumer_heartbeat(group, request)
     }
 
-    /// Waits until all that is recorded of a group is durable. Members in this process need not: they end with it.
+    /// Waits until all records in the group's offsets partition are durable. In-process members do not need this,
+    /// because they do not outlive a crash.
     pub(crate) fn settle(&self, group: &str) -> Result<(), Refusal> {
         let wait = |partition: Arc<Partition>| PendingWrite::new(Arc::clone(&partition), partition.log_end()?).wait();
         self.log
@@ -81,7 +84,7 @@ impl Coordinator {
             .map_err(Refusal::Unwritten)
     }
 
-    /// A member that comes back takes no new place.
+    /// Fails if the group has reached [`SIZE_MAX`] and the member is new. A returning member does not add to the size.
     fn check_size(&self, group: &str, member_id: &str, instance_id: Option<&str>) -> Result<(), Refusal> {
         let member = LeavingMember {
             member_id: instance_id.is_none().then(|| member_id.to_owned()),
@@ -97,8 +100,11 @@ impl Coordinator {
         if size.unwrap_or(0) < SIZE_MAX { Ok(()) } else { Err(Refusal::GroupMaxSizeReached { limit: SIZE_MAX }) }
     }
 
-    /// Commits offsets, and waits until that counts. A negative offset forgets the commit before: Kafka stores it, and its clients
-    /// take it for none. `member` has a negative generation if it is none.
+    /// Handles a remote `OffsetCommit` request, and waits until the commit takes effect. A negative generation in
+    /// `member` means a commit from outside the group.
+    ///
+    /// A negative offset deletes the previous commit. Kafka stores such an offset, and its clients treat it as no
+    /// commit.
     pub(crate) fn commit_remote(
         &self,
         group: &str,
@@ -106,7 +112,8 @@ impl Coordinator {
         offsets: &[(TopicPartition, OffsetAndMetadata)],
     ) -> Result<(), Refusal> {
         let member = Some(member).filter(|member| 0 <= member.generation);
-        // To forget is checked like any commit, and written under the same lock: the partition can get another owner right after.
+        // A deletion is validated like a commit and written under the same lock, because the partition can change owner
+        // right afterwards.
         let as_commit = |(partition, at): &(TopicPartition, OffsetAndMetadata)| {
             (partition.clone(), if at.offset() < 0 { OffsetAndMetadata::new(0) } else { at.clone() })
         };
@@ -125,13 +132,13 @@ impl Coordinator {
         written.and_then(|recorded| recorded.wait()).map_err(Refusal::Unwritten)
     }
 
-    /// Whether a member may read its group's offsets. Only modern groups ask.
+    /// Validates the member of an `OffsetFetch` request. Only KIP-848 groups check it.
     pub(crate) fn check_fetch(&self, group: &str, member: &MemberIdentity) -> Result<(), Refusal> {
         let check = |kind: &Kind| if let Kind::Modern(group) = kind { group.check_fetch(Some(member)) } else { Ok(()) };
         self.look_at(group, check).unwrap_or(Ok(()))
     }
 
-    /// The partitions for which a group has committed something, sorted.
+    /// Returns the partitions for which a group has a committed offset, sorted.
     pub(crate) fn committed_partitions(&self, group: &str) -> Vec<TopicPartition> {
         let partitions = self.state().machine.group(group).map(|group| group.offsets.keys().cloned().collect());
         let mut partitions: Vec<_> = partitions.unwrap_or_default();
@@ -139,7 +146,7 @@ impl Coordinator {
         partitions
     }
 
-    /// Kafka's name for the type of a group.
+    /// Returns Kafka's name for the type of a group, or `None` if the group does not exist.
     pub(crate) fn group_type(&self, group: &str) -> Option<&'static str> {
         self.look_at(group, |kind| match kind {
             Kind::Simple | Kind::Classic(_) => "classic",
@@ -148,7 +155,7 @@ impl Coordinator {
         })
     }
 
-    /// Who is in a group; `None` if it is not there, or a share group.
+    /// Returns the members of a group, or `None` if it does not exist or is a share group.
     pub(crate) fn members(&self, group: &str) -> Option<Members> {
         self.look_at(group, |kind| match kind {
             Kind::Simple => Some(Members::Nobody),

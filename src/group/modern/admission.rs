@@ -1,4 +1,4 @@
-//! Who may speak as a member of a group.
+//! Validation of KIP-848 heartbeats: the request's fields, the member's identity and epoch, and the group size.
 
 use super::config::ModernConfig;
 use super::draft::Draft;
@@ -7,9 +7,10 @@ use crate::group::event::{ConsumerHeartbeat, Refusal};
 use crate::group::record::{ConsumerGroupRecord, MemberAssignment};
 
 impl Draft<'_> {
-    /// Checks that the request makes sense and comes from whom it says. A static member that comes back as another takes
-    /// over what it had.
-    /// The order of the checks decides which error a member gets: it is Kafka's.
+    /// Validates a heartbeat and the identity of its sender. A static member that rejoins under a new member id takes
+    /// over its previous state.
+    ///
+    /// The checks are in Kafka's order, which determines the error that the member gets.
     pub(super) fn admit(&mut self, request: &ConsumerHeartbeat) -> Result<(), Refusal> {
         let config = self.surroundings.config;
         check_content(request, config)?;
@@ -41,9 +42,9 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Has a static member go on under another id. It has given up nothing, so that nobody else has to move.
+    /// Moves a static member to a new member id. It keeps all its partitions, so no other member is affected.
     ///
-    /// Rule: `GroupMetadataManager.replaceMember`.
+    /// Follows Kafka's `GroupMetadataManager.replaceMember`.
     fn replace(&mut self, old_id: &str, new_id: &str) {
         let former = self.group().member(old_id);
         let target = self.group().targets.get(old_id).map(|target| (**target).clone()).unwrap_or_default();
@@ -56,21 +57,24 @@ impl Draft<'_> {
     }
 }
 
-/// Refuses what no member should send.
+/// Rejects a heartbeat with malformed fields or an unknown assignor.
 ///
-/// Rule: `GroupCoordinatorService.throwIfConsumerGroupHeartbeatRequestIsInvalid`.
+/// Follows Kafka's `GroupCoordinatorService.throwIfConsumerGroupHeartbeatRequestIsInvalid`.
 fn check_content(request: &ConsumerHeartbeat, config: &ModernConfig) -> Result<(), Refusal> {
     let is_blank = |id: &Option<String>| id.as_ref().is_some_and(|id| id.trim().is_empty());
     let has_subscription = request.topics.is_some() || request.pattern.is_some();
     let is_joining = request.member_epoch == 0;
     for (is_wrong, reason) in [
-        (request.member_id.trim().is_empty(), "a member has no id"),
-        (is_blank(&request.instance_id), "a member has an empty instance id"),
-        (is_blank(&request.rack_id), "a member has an empty rack"),
-        (request.member_epoch < 0, "a member has a negative epoch"),
-        (is_joining && request.rebalance_timeout.is_none(), "a member joins without a rebalance timeout"),
-        (is_joining && !has_subscription, "a member joins without a subscription"),
-        (is_joining && request.owned.as_ref().is_none_or(|owned| !owned.is_empty()), "a member joins with partitions"),
+        (request.member_id.trim().is_empty(), "the member id must not be empty"),
+        (is_blank(&request.instance_id), "group.instance.id must not be empty"),
+        (is_blank(&request.rack_id), "client.rack must not be empty"),
+        (request.member_epoch < 0, "the member epoch must not be negative"),
+        (is_joining && request.rebalance_timeout.is_none(), "a joining member must send a rebalance timeout"),
+        (is_joining && !has_subscription, "a joining member must send a subscription"),
+        (
+            is_joining && request.owned.as_ref().is_none_or(|owned| !owned.is_empty()),
+            "a joining member must send an empty list of owned partitions",
+        ),
     ] {
         if is_wrong {
             return Err(Refusal::InvalidRequest { reason });
@@ -91,10 +95,10 @@ fn check_size(group: &GroupRecords, is_known: bool, config: &ModernConfig) -> Re
     }
 }
 
-/// A member that lost the last answer still names the epoch before it. That is let pass while it has nothing but what it was
-/// given.
+/// Fences a heartbeat with the wrong member epoch. A member that lost the last response still sends the previous epoch.
+/// That is accepted if it owns only partitions that are still assigned to it.
 ///
-/// Rule: `GroupMetadataManager.throwIfConsumerGroupMemberEpochIsInvalid`.
+/// Follows Kafka's `GroupMetadataManager.throwIfConsumerGroupMemberEpochIsInvalid`.
 fn check_epoch(assignment: &MemberAssignment, request: &ConsumerHeartbeat) -> Result<(), Refusal> {
     let received = Some(request.member_epoch);
     let has_only_assigned = || {

@@ -1,21 +1,21 @@
-//! Who may commit and read offsets of a group.
+//! Validation of offset commits and offset fetches in a KIP-848 group.
 
 use super::group_records::{GroupRecords, Member};
 use crate::group::event::{MemberIdentity, Refusal};
 use crate::group::record::{MemberAssignment, TopicIdPartition};
 
-/// The partitions that somebody may commit offsets for.
+/// The partitions for which a validated request may commit offsets.
 #[derive(Debug)]
 pub(crate) enum CommitGrant<'g> {
-    /// Any, also such that the member does not have.
+    /// Any partition, including those that the member does not own.
     All,
-    /// Those that the member had in that epoch already, and has not given up since: what it read there is its own, although
-    /// it has not heard of its new epoch yet (KIP-1251).
+    /// The member sent an older `epoch`. It may commit the partitions that it has owned continuously since that epoch,
+    /// although it has not learned of its new epoch yet (KIP-1251).
     Since { epoch: i32, assignment: &'g MemberAssignment, refusal: Refusal },
 }
 
 impl CommitGrant<'_> {
-    /// Whether a partition is among them; `None` is one that is not there.
+    /// Fails unless the grant covers `partition`. `None` stands for a partition whose topic does not exist.
     pub(crate) fn check(&self, partition: Option<TopicIdPartition>) -> Result<(), Refusal> {
         let CommitGrant::Since { epoch, assignment, refusal } = self else { return Ok(()) };
         let assigned_in = partition
@@ -28,7 +28,8 @@ impl CommitGrant<'_> {
 }
 
 impl GroupRecords {
-    /// Rule: Kafka's `ConsumerGroup.validateOffsetCommit`.
+    /// Validates the sender of an offset commit, and returns the partitions that it may commit. Follows Kafka's
+    /// `ConsumerGroup.validateOffsetCommit`.
     pub(super) fn check_commit(
         &self,
         member: Option<&MemberIdentity>,
@@ -51,7 +52,7 @@ impl GroupRecords {
         }
     }
 
-    /// Rule: `ConsumerGroup.validateOffsetFetch`.
+    /// Validates the sender of an offset fetch. Follows Kafka's `ConsumerGroup.validateOffsetFetch`.
     pub(super) fn check_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), Refusal> {
         let Some(identity) = member else { return Ok(()) };
         let member = self.members.get(&*identity.member_id).ok_or(Refusal::UnknownMemberId)?;
@@ -62,7 +63,7 @@ impl GroupRecords {
     }
 }
 
-/// What a member is told that names another epoch, in the words of the protocol that it speaks.
+/// Returns the error for a request with the wrong epoch. It depends on the protocol that the member uses.
 fn stale(member: &Member) -> Refusal {
     match member.description.classic {
         Some(_) => Refusal::IllegalGeneration,

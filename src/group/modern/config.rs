@@ -5,23 +5,23 @@ use std::time::Duration;
 use crate::client::PartitionAssignor;
 use crate::sync::Arc;
 
-/// The settings of `consumer` groups.
+/// The broker settings that apply to all groups with the consumer protocol.
 #[derive(Clone, Debug)]
 pub(crate) struct ModernConfig {
-    /// `group.consumer.session.timeout.ms`: the time after which a silent member is taken for dead.
+    /// `group.consumer.session.timeout.ms`: the time without a heartbeat after which a member is removed.
     pub(crate) session_timeout: Duration,
-    /// `group.consumer.heartbeat.interval.ms`: what members are told.
+    /// `group.consumer.heartbeat.interval.ms`: the interval that heartbeat responses prescribe.
     pub(crate) heartbeat_interval: Duration,
-    /// `group.consumer.max.size`: members that a group may have.
+    /// `group.consumer.max.size`: the maximum number of members.
     pub(crate) size_max: usize,
-    /// `group.consumer.assignment.interval.ms`: least time from one computing of targets to the next.
+    /// `group.consumer.assignment.interval.ms`: the minimum time between two computations of the target assignment.
     pub(crate) assignment_interval: Duration,
-    /// `group.consumer.assignors`: the first one is used where members ask for none.
+    /// `group.consumer.assignors`: the first one is used if no member requests another.
     pub(crate) assignors: Vec<Arc<dyn PartitionAssignor>>,
 }
 
 impl ModernConfig {
-    /// Kafka's values, with these assignors, of which there is at least one.
+    /// Creates a configuration with Kafka's defaults. `assignors` must not be empty.
     #[cfg(test)]
     pub(crate) fn new(assignors: Vec<Arc<dyn PartitionAssignor>>) -> Self {
         ModernConfig {

@@ -1,4 +1,4 @@
-//! What administrators are told of a group.
+//! The description of a KIP-848 group, for administrators.
 
 use std::collections::BTreeSet;
 
@@ -7,36 +7,36 @@ use super::group_records::{ConsumerGroupState, GroupRecords};
 use crate::group::record::{ConsumerMember, TopicIdPartition};
 use crate::sync::Arc;
 
-/// What administrators are told of a `consumer` group.
+/// A snapshot of a KIP-848 group, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConsumerGroupDescription {
     pub(crate) state: ConsumerGroupState,
-    /// It grows with each change that asks for new targets.
+    /// The group epoch, which grows with each change that requires a new target assignment.
     pub(crate) epoch: i32,
-    /// The epoch that the members' targets belong to.
+    /// The group epoch for which the target assignment was computed.
     pub(crate) target_epoch: i32,
-    /// The assignor that the members agree on.
+    /// The name of the assignor that the group uses.
     pub(crate) assignor: String,
-    /// By member id.
+    /// The members, sorted by member id.
     pub(crate) members: Vec<ConsumerMemberDescription>,
 }
 
-/// What administrators are told of a member of a `consumer` group.
+/// A snapshot of a member of a KIP-848 group, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConsumerMemberDescription {
     pub(crate) member_id: String,
-    /// What it has said of itself.
+    /// The member's metadata and subscription.
     pub(crate) description: Arc<ConsumerMember>,
-    /// The epoch that it has reached. `None`: a static member that has left and will be back.
+    /// The member epoch. `None` for a static member that has left temporarily.
     pub(crate) epoch: Option<i32>,
-    /// The partitions that it has, also those that it is giving up.
+    /// The partitions that the member owns, including those that it is revoking.
     pub(crate) assigned: BTreeSet<TopicIdPartition>,
-    /// The partitions that it is to have.
+    /// The member's target assignment.
     pub(crate) target: BTreeSet<TopicIdPartition>,
 }
 
 impl ConsumerGroupDescription {
-    /// Rule: Kafka's `ConsumerGroup.asDescribedGroup`.
+    /// Builds the description of `group`. Follows Kafka's `ConsumerGroup.asDescribedGroup`.
     pub(super) fn new(group: &GroupRecords, config: &ModernConfig) -> Self {
         let members = group.members.iter().map(|(member_id, member)| {
             let assignment = &member.assignment;

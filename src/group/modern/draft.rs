@@ -1,4 +1,4 @@
-//! A change of a group that is being worked out.
+//! A tentative change to a KIP-848 group, computed before any record is written.
 
 use std::borrow::Cow;
 
@@ -8,10 +8,10 @@ use super::topics_image::TopicsImage;
 use crate::group::event::Now;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
 
-/// The group as it will be, and the records that make it so.
+/// A copy-on-write view of a group, together with the records that produce it.
 ///
-/// Each step sees what the ones before it have written, by the same [`apply`](GroupRecords::apply) that takes note of the
-/// records once they are in the log. The first of them copies the group, which itself stays as it is.
+/// Each step sees the records of the earlier steps, through the same [`apply`](GroupRecords::apply) that handles them
+/// once they are in the log. The first record clones the group's state, so the real group stays unchanged.
 #[derive(Debug)]
 pub(super) struct Draft<'g> {
     pub(super) surroundings: Surroundings<'g>,
@@ -21,7 +21,7 @@ pub(super) struct Draft<'g> {
     records: Vec<CoordinatorRecord>,
 }
 
-/// What a group looks at beside its records.
+/// The inputs of a draft other than the group's own state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Surroundings<'g> {
     pub(super) config: &'g ModernConfig,
@@ -30,7 +30,7 @@ pub(super) struct Surroundings<'g> {
 }
 
 impl<'g> Draft<'g> {
-    /// Begins with `group` as it is.
+    /// Starts a draft from the current state of `group`.
     pub(super) fn new(
         name: &'g str,
         group: &'g GroupRecords,
@@ -40,7 +40,7 @@ impl<'g> Draft<'g> {
         Draft { surroundings, topics_version, name, group: Cow::Borrowed(group), records: Vec::new() }
     }
 
-    /// The group with all that is written.
+    /// Returns the group's state with the draft's records applied.
     pub(super) fn group(&self) -> &GroupRecords {
         &self.group
     }
@@ -50,21 +50,21 @@ impl<'g> Draft<'g> {
         self.records.push(CoordinatorRecord::ConsumerGroup { group: self.name.to_owned(), record });
     }
 
-    /// Whether the group agreed with the topics as they are when it was last looked at.
+    /// Returns whether the group has already been checked against the current version of the topics.
     pub(super) fn has_seen_topics(&self) -> bool {
         self.topics_version == Some(self.surroundings.topics.version())
     }
 
-    /// Notes that the group agrees with the topics as they are. That is true of the draft alone if anything is written, and
-    /// what is written may fail to be: then somebody has to look again.
+    /// Marks the group as checked against the current version of the topics, unless the draft has records. In that case
+    /// the check holds only for the draft, and must be repeated because the records may fail to be written.
     pub(super) fn note_topics_seen(&mut self) {
         if self.records.is_empty() {
             self.topics_version = Some(self.surroundings.topics.version());
         }
     }
 
-    /// The records, in the order in which they have to be applied, and the version of the topics that the group is known to
-    /// agree with.
+    /// Returns the records in the order in which they must be applied, and the topics version that the group has been
+    /// checked against.
     pub(super) fn finish(self) -> (Vec<CoordinatorRecord>, Option<u64>) {
         (self.records, self.topics_version)
     }

@@ -1,4 +1,4 @@
-//! A `consumer` group.
+//! The state machine of one KIP-848 group.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,27 +16,28 @@ use crate::group::record::{ConsumerGroupRecord, ConsumerMember, CoordinatorRecor
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
-/// A group whose members are told by the coordinator what they are to have (KIP-848).
+/// A group whose partitions the coordinator assigns (KIP-848).
 ///
-/// It is asked for records, and changes only when they are [applied](ModernGroup::apply), so that a group that is at work
-/// and one that is read again after a restart are the same. The records of one answer belong into one batch, and are applied
-/// in their order once that is appended, before anything else is asked.
+/// Its methods return records, and its persistent state changes only when they are [applied](ModernGroup::apply). A
+/// live group and one that is replayed after a restart are therefore identical. The records from one call belong in one
+/// batch. Once that is appended, the caller must apply them in order, before making any other call.
 #[derive(Debug)]
 pub(crate) struct ModernGroup {
     name: String,
     config: Arc<ModernConfig>,
     pub(super) records: GroupRecords,
     timers: Timers,
-    /// When its epoch was recorded: for a group without members the time when the last one left.
+    /// The time of the latest group epoch record. For an empty group, this is when the last member left.
     since: Option<Timestamp>,
-    /// The version of the topics that the group is known to agree with. A newer one, and none after a restart, has it look.
+    /// The topics version that the group has been checked against. A newer version, or `None` after a restart, triggers
+    /// another check.
     topics_version: Option<u64>,
-    /// Not later than the first time at which something is due.
+    /// A lower bound on the earliest timer deadline.
     next_deadline: Option<Instant>,
 }
 
 impl ModernGroup {
-    /// A group of which nothing is known.
+    /// Creates a group without any records.
     pub(crate) fn new(name: &str, config: Arc<ModernConfig>) -> Self {
         ModernGroup {
             name: name.to_owned(),
@@ -49,23 +50,24 @@ impl ModernGroup {
         }
     }
 
-    /// Takes note of a record that is in the log.
+    /// Applies a record that is in the log.
     pub(crate) fn apply(&mut self, record: ConsumerGroupRecord, now: Now) {
         self.timers.apply(&record, now.instant);
         if let ConsumerGroupRecord::Epoch(Some(_)) = record {
             self.since = Some(now.timestamp);
         }
         self.records.apply(record);
-        self.next_deadline = Some(now.instant); // what follows from it may be due at once
+        self.next_deadline = Some(now.instant); // the record may make follow-up work due immediately
     }
 
-    /// Begins after a restart. Everybody has his whole time again, but for members that are gone, whose time is over.
+    /// Restarts all members' timers after the replay. The sessions of members for which `is_gone` returns true expire
+    /// immediately.
     pub(crate) fn begin(&mut self, now: Now, is_gone: impl Fn(&ConsumerMember) -> bool) {
         self.timers.restart(now.instant, |member_id| is_gone(&self.records.member(member_id).description));
         self.next_deadline = Some(now.instant);
     }
 
-    /// Notes that a member is alive which has nothing to say, and hears nothing.
+    /// Restarts a member's session timer, without processing a full heartbeat.
     pub(crate) fn note_alive(&mut self, member_id: &str, now: Now) -> Result<(), Refusal> {
         if !self.records.members.contains_key(member_id) {
             return Err(Refusal::UnknownMemberId);
@@ -74,7 +76,7 @@ impl ModernGroup {
         Ok(())
     }
 
-    /// The records that a member's heartbeat asks for, and the answer that is due when they are durable.
+    /// Handles a heartbeat. Returns the records to write, and the response to send once they are durable.
     pub(crate) fn heartbeat(
         &mut self,
         request: &ConsumerHeartbeat,
@@ -89,7 +91,8 @@ impl ModernGroup {
         Ok((records, answer))
     }
 
-    /// The records by which a member leaves. A static one that `will_return` keeps its partitions until its session ends.
+    /// Returns the records for a member that leaves. With `will_return`, a static member keeps its partitions until its
+    /// session expires.
     pub(crate) fn leave(
         &self,
         leaving: &LeavingMember,
@@ -98,7 +101,9 @@ impl ModernGroup {
         now: Now,
     ) -> Result<Vec<CoordinatorRecord>, Refusal> {
         if will_return && leaving.instance_id.is_none() {
-            return Err(Refusal::InvalidRequest { reason: "a member without an instance id cannot leave for a while" });
+            return Err(Refusal::InvalidRequest {
+                reason: "only a member with a group.instance.id can leave temporarily",
+            });
         }
         let member_id = self.find_member(leaving)?;
         if !will_return {
@@ -109,22 +114,23 @@ impl ModernGroup {
         Ok(draft.finish().0)
     }
 
-    /// The id of a member that is to be removed.
+    /// Resolves the member id of a member that is to be removed.
     pub(crate) fn find_member(&self, leaving: &LeavingMember) -> Result<String, Refusal> {
         self.records.find_member(leaving.member_id.as_deref(), leaving.instance_id.as_deref())
     }
 
-    /// The records that remove members, of which all are in the group.
+    /// Returns the records that remove `member_ids`, which must all be in the group.
     pub(crate) fn remove(&self, member_ids: &[String], topics: &dyn TopicsImage, now: Now) -> Vec<CoordinatorRecord> {
         let mut draft = self.draft(topics, now);
         draft.remove(member_ids);
         draft.finish().0
     }
 
-    /// The records that time and the topics ask for: members that are silent, or do not give up what they should, are
-    /// removed; and the others get new targets, if it is time for them. What is not applied is asked for again later.
+    /// Returns the records that timers and topic changes require. They remove members whose session or rebalance
+    /// timeout has expired, and compute a new target assignment if one is due. If the caller does not apply them, a
+    /// later call returns them again.
     ///
-    /// In Kafka it is the next heartbeat of any member that brings new targets.
+    /// Kafka instead computes the target assignment during the next heartbeat of any member.
     pub(crate) fn due(&mut self, topics: &dyn TopicsImage, now: Now) -> Vec<CoordinatorRecord> {
         let is_early = self.next_deadline.is_none_or(|deadline| now.instant < deadline);
         if is_early && self.topics_version == Some(topics.version()) {
@@ -139,19 +145,20 @@ impl ModernGroup {
         draft.renew_targets();
         let (records, topics_version) = draft.finish();
         self.topics_version = topics_version;
-        // What is over now is so until the records are applied. If they never are, it is tried again.
+        // An expired deadline stays expired until the records are applied. If they never are, retry after a delay.
         let later = |deadline| if deadline <= now.instant { now.instant + RETRY_INTERVAL } else { deadline };
         self.next_deadline = self.deadlines(now).map(|(_, deadline)| later(deadline)).min();
         records
     }
 
-    /// When to ask what is [due](ModernGroup::due), if no topic changes before: not later than there is something, and maybe
-    /// earlier.
+    /// Returns when to call [`due`](ModernGroup::due) next, unless a topic changes first. This may be earlier than
+    /// necessary, but never later.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.next_deadline
     }
 
-    /// When each member is over if it does nothing until then, and when new targets may be computed.
+    /// Returns the deadline of each member with its id, and with `None` the time at which a pending target assignment
+    /// may be computed.
     pub(super) fn deadlines(&self, now: Now) -> impl Iterator<Item = (Option<&str>, Instant)> {
         let members = self.timers.deadlines(&self.records, self.config.session_timeout);
         let wait = self.records.wait_for_targets(self.config.assignment_interval, now.timestamp);
@@ -159,18 +166,18 @@ impl ModernGroup {
         members.chain(wait.map(|wait| (None, now.instant + wait)))
     }
 
-    /// The members for which there is something new: they need not wait for their next heartbeat. Those that are giving up
-    /// partitions are not among them, as they have yet to say that they have.
+    /// Returns the members whose next heartbeat would change their epoch or assignment, so that they can be woken
+    /// early. Members that are revoking partitions are excluded, because they must first report the revocation.
     pub(crate) fn members_with_news(&self, topics: &dyn TopicsImage) -> Vec<String> {
         let target_epoch = self.records.target_epoch().epoch;
         let has_news = |member_id: &str, current: &MemberAssignment| {
             match current.state {
-                MemberState::Stable => return true, // it can go on to the new epoch in any case
+                MemberState::Stable => return true, // it can always advance to the new epoch
                 MemberState::UnrevokedPartitions if !current.revoking.is_empty() => return false,
                 _ => {}
             }
             let next = Reconciliation::new(&self.records, member_id, false, topics).next(current);
-            // The previous epoch alone is no news.
+            // A change of only `previous_epoch` does not count.
             next.is_ok_and(|next| MemberAssignment { previous_epoch: current.previous_epoch, ..next } != *current)
         };
         let members = self.records.members.iter().map(|(member_id, member)| (member_id, &*member.assignment));
@@ -178,7 +185,8 @@ impl ModernGroup {
         waiting.filter(|(member_id, current)| has_news(member_id, current)).map(|(id, _)| id.to_string()).collect()
     }
 
-    /// Which partitions somebody may commit offsets for; `None` is somebody without membership.
+    /// Validates an offset commit, and returns the partitions that it may cover. `member` is `None` for a commit from
+    /// outside the group.
     pub(crate) fn check_commit(
         &self,
         member: Option<&MemberIdentity>,
@@ -187,23 +195,23 @@ impl ModernGroup {
         self.records.check_commit(member, is_transactional)
     }
 
-    /// Whether somebody may read the committed offsets; `None` is somebody without membership.
-    #[allow(dead_code, reason = "members in this process are not asked who they are when they read")]
+    /// Validates an offset fetch. `member` is `None` for a request from outside the group.
+    #[allow(dead_code, reason = "only the server validates offset fetches; in-process members skip the check")]
     pub(crate) fn check_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), Refusal> {
         self.records.check_fetch(member)
     }
 
-    /// The topics that any member subscribes to. Their offsets do not get old.
+    /// Returns the topics that any member subscribes to. Their offsets do not expire.
     pub(crate) fn topics(&self) -> BTreeSet<&str> {
         self.records.topics()
     }
 
-    /// Whether nothing is known of it, so that it need not be kept.
+    /// Returns whether the group has no records, so that it can be dropped.
     pub(crate) fn is_unknown(&self) -> bool {
         self.records.is_unknown()
     }
 
-    /// Bytes of what its members have said.
+    /// Returns the bytes of client-supplied data that the group holds for its members.
     #[cfg(feature = "server")]
     pub(crate) fn said_len(&self) -> usize {
         let of_member = |said: &ConsumerMember| -> usize {
@@ -214,7 +222,7 @@ impl ModernGroup {
         self.records.members.iter().map(|(id, member)| id.len() + of_member(&member.description)).sum()
     }
 
-    /// Number of members.
+    /// Returns the number of members.
     #[cfg(feature = "server")]
     pub(crate) fn size(&self) -> usize {
         self.records.members.len()
@@ -224,7 +232,7 @@ impl ModernGroup {
         self.records.state()
     }
 
-    /// When the last change of the group began: in an empty one, when the last member left.
+    /// Returns the time of the last group epoch bump. For an empty group, this is when the last member left.
     pub(crate) fn since(&self) -> Option<Timestamp> {
         self.since
     }
@@ -233,7 +241,8 @@ impl ModernGroup {
         ConsumerGroupDescription::new(&self.records, &self.config)
     }
 
-    /// The records that forget the group, which should have no members: it is deleted, or makes room for a classic group.
+    /// Returns tombstones for all records of the group, which should be empty. Used to delete it, or to convert it to a
+    /// classic group.
     pub(crate) fn tombstones(&self) -> Vec<CoordinatorRecord> {
         let in_group = |record| CoordinatorRecord::ConsumerGroup { group: self.name.clone(), record };
         self.records.tombstones().into_iter().map(in_group).collect()
@@ -245,5 +254,5 @@ impl ModernGroup {
     }
 }
 
-/// The time after which is asked again for what was not applied.
+/// The delay before `due_records` returns records again that the caller did not apply.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);

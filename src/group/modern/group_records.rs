@@ -1,4 +1,4 @@
-//! What the records say of a `consumer` group.
+//! The persistent state of a KIP-848 group, as built from its records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,58 +10,57 @@ use crate::group::record::{
 };
 use crate::sync::Arc;
 
-/// What the records say of a group, and nothing else. The last record with a key counts, whatever comes between: compaction
-/// leaves the records of different keys in another order than they came in.
+/// The state of a group that its records determine. The last record of each key wins, independently of other keys,
+/// because compaction can change the order in which the keys appear.
 ///
-/// A copy shares everything but the lists themselves.
+/// A clone copies only the maps, and shares their values.
 #[derive(Clone, Debug, Default)]
 pub(super) struct GroupRecords {
     epoch: Option<GroupEpoch>,
     target_epoch: Option<TargetEpoch>,
-    /// Whether there is a record of the old form that has to be forgotten.
+    /// Whether the log has a legacy partition metadata record that needs a tombstone.
     pub(super) has_partition_metadata: bool,
-    /// How many members subscribe to a topic by its name. With many of both, to ask each member takes long.
+    /// The number of members that subscribe to each topic by name. It avoids scanning all members, which is slow with
+    /// many members and topics.
     subscribers: Arc<BTreeMap<Arc<str>, usize>>,
     pub(super) members: BTreeMap<Arc<str>, Member>,
-    /// The partitions that members are to have, by member id.
+    /// The target assignment of each member, by member id.
     pub(super) targets: BTreeMap<Arc<str>, Arc<BTreeSet<TopicIdPartition>>>,
     pub(super) patterns: BTreeMap<Arc<str>, Arc<ResolvedPattern>>,
 }
 
-/// A member of the group.
+/// A member of a KIP-848 group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Member {
-    /// What it has said of itself.
+    /// The member's metadata and subscription.
     pub(super) description: Arc<ConsumerMember>,
-    /// The partitions that it has.
+    /// The member's current assignment.
     pub(super) assignment: Arc<MemberAssignment>,
 }
 
 impl Member {
-    /// Whether another member subscribes to the same.
+    /// Returns whether `other` subscribes to the same topics and pattern.
     pub(super) fn subscribes_as(&self, other: &Member) -> bool {
         let (own, other) = (&self.description, &other.description);
         own.topics == other.topics && own.pattern == other.pattern
     }
 }
 
-/// The state of a group, with Kafka's names.
+/// The state of a KIP-848 group, with Kafka's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConsumerGroupState {
-    /// It has no members.
+    /// The group has no members.
     Empty,
-    /// Targets have to be computed.
+    /// A new target assignment must be computed.
     Assigning,
-    /// Members are on their way to their targets.
+    /// Some members have not reached their target assignment yet.
     Reconciling,
-    /// All members have what they are to have.
+    /// All members have their target assignment.
     Stable,
 }
 
 impl GroupRecords {
-    /// Takes note of a record.
-    ///
-    /// Rule: `GroupMetadataManager.replay`.
+    /// Applies a record. Follows Kafka's `GroupMetadataManager.replay`.
     pub(super) fn apply(&mut self, record: ConsumerGroupRecord) {
         match record {
             ConsumerGroupRecord::Epoch(epoch) => self.epoch = epoch,
@@ -89,7 +88,7 @@ impl GroupRecords {
         }
     }
 
-    /// Whether nothing is known.
+    /// Returns whether the group has no live records.
     pub(super) fn is_unknown(&self) -> bool {
         self.epoch.is_none()
             && self.target_epoch.is_none()
@@ -99,7 +98,7 @@ impl GroupRecords {
             && self.patterns.is_empty()
     }
 
-    /// The epoch of the group. The first change makes it 2.
+    /// Returns the group epoch. It is 1 for a new group, so the first change makes it 2.
     pub(super) fn epoch(&self) -> i32 {
         self.epoch.map_or(FIRST_EPOCH, |epoch| epoch.epoch)
     }
@@ -108,12 +107,12 @@ impl GroupRecords {
         self.epoch.map_or(0, |epoch| epoch.metadata_hash)
     }
 
-    /// The epoch of the group for which targets were computed.
+    /// Returns the group epoch for which the target assignment was computed, with the time of that computation.
     pub(super) fn target_epoch(&self) -> TargetEpoch {
         self.target_epoch.unwrap_or(TargetEpoch { epoch: FIRST_EPOCH, timestamp: None })
     }
 
-    /// Rule: `ConsumerGroup.maybeUpdateGroupState`.
+    /// Derives the group's state from its epochs and members. Follows Kafka's `ConsumerGroup.maybeUpdateGroupState`.
     pub(super) fn state(&self) -> ConsumerGroupState {
         let target_epoch = self.target_epoch().epoch;
         if self.members.is_empty() {
@@ -127,30 +126,30 @@ impl GroupRecords {
         }
     }
 
-    /// What is known of a member; of one that is not in, what it begins with.
+    /// Returns a member's state, or the initial state if it is not in the group.
     pub(super) fn member(&self, member_id: &str) -> Member {
         self.members.get(member_id).cloned().unwrap_or_default()
     }
 
-    /// The member with this `group.instance.id`.
+    /// Returns the member with this `group.instance.id`, and its member id.
     pub(super) fn static_member(&self, instance_id: &str) -> Option<(&Arc<str>, &Member)> {
         self.members.iter().find(|(_, member)| member.description.instance_id.as_deref() == Some(instance_id))
     }
 
-    /// The time that the member may take to give up partitions.
+    /// Returns how long the member may take to revoke partitions.
     pub(super) fn rebalance_timeout(&self, member_id: &str) -> Duration {
         let timeout_ms = self.member(member_id).description.rebalance_timeout_ms;
         Duration::from_millis(timeout_ms.and_then(|timeout_ms| u64::try_from(timeout_ms).ok()).unwrap_or(0))
     }
 
-    /// The topics that the member subscribes to, by name and by pattern.
+    /// Returns the topics that the member subscribes to, by name or by pattern.
     pub(super) fn topics_of<'s>(&'s self, member: &'s Member) -> BTreeSet<&'s str> {
         let pattern = member.description.pattern.as_deref().and_then(|pattern| self.patterns.get(pattern));
         let matching = pattern.into_iter().flat_map(|resolved| &resolved.topics);
         member.description.topics.iter().chain(matching).map(String::as_str).collect()
     }
 
-    /// The topics that any member subscribes to.
+    /// Returns the topics that any member subscribes to.
     pub(super) fn topics(&self) -> BTreeSet<&str> {
         let patterns = self.members.values().filter_map(|member| member.description.pattern.as_deref());
         let patterns: BTreeSet<_> = patterns.collect();
@@ -159,7 +158,8 @@ impl GroupRecords {
         self.subscribers.keys().map(|topic| &**topic).chain(matching).collect()
     }
 
-    /// Counts a member's subscription by names instead of its former one.
+    /// Updates the per-topic subscriber counts when a member's subscribed names change from those of `former` to
+    /// `topics`.
     fn count_subscribers(&mut self, former: &ConsumerMember, topics: &BTreeSet<String>) {
         if former.topics == *topics {
             return;
@@ -179,22 +179,23 @@ impl GroupRecords {
         }
     }
 
-    /// Whether another member has the partition, also if that is giving it up.
+    /// Returns whether a member other than `member_id` owns the partition or is still revoking it.
     pub(super) fn is_with_other(&self, partition: &TopicIdPartition, member_id: &str) -> bool {
         let others = self.members.iter().filter(|(other, _)| ***other != *member_id);
         let mut held = others.map(|(_, member)| &member.assignment);
         held.any(|held| held.assigned.contains_key(partition) || held.revoking.contains_key(partition))
     }
 
-    /// The assignor that most members ask for, of those that there are; with as many for each, the first.
+    /// Returns the configured assignor that most members request. Ties go to the first one in
+    /// `group.consumer.assignors`.
     ///
-    /// Rule: `ConsumerGroup.computePreferredServerAssignor`, which leaves the order to a hash map.
+    /// Follows Kafka's `ConsumerGroup.computePreferredServerAssignor`, in which hash map order decides ties.
     pub(super) fn assignor<'c>(&self, config: &'c ModernConfig) -> Option<&'c Arc<dyn PartitionAssignor>> {
         let votes = |assignor: &&Arc<dyn PartitionAssignor>| {
             let asked_for = self.members.values().map(|member| member.description.assignor.as_deref());
             asked_for.filter(|name| *name == Some(assignor.name())).count()
         };
-        config.assignors.iter().rev().max_by_key(votes) // the last of equals, which is the first of the list
+        config.assignors.iter().rev().max_by_key(votes) // the last maximum after `rev` is the first in the list
     }
 }
 
@@ -205,7 +206,7 @@ fn set<T>(map: &mut BTreeMap<Arc<str>, Arc<T>>, key: String, value: Option<T>) {
     }
 }
 
-/// The epoch of a group of which none is recorded, and of its targets: 0 is what members join with.
+/// The group epoch and target epoch of a group without records. It is not 0, because members join with epoch 0.
 const FIRST_EPOCH: i32 = 1;
 
 #[cfg(test)]
@@ -213,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_topics_of_a_group_are_those_of_its_members() {
+    fn group_topics_are_the_union_of_member_subscriptions() {
         let mut group = GroupRecords::default();
         for (member_id, topics) in
             [("a", Some("st")), ("b", Some("t")), ("a", Some("ut")), ("a", Some("")), ("c", None), ("b", None)]

@@ -1,4 +1,4 @@
-//! What a member's heartbeat changes.
+//! The processing of a KIP-848 heartbeat.
 
 use super::draft::Draft;
 use super::reconcile::Reconciliation;
@@ -7,9 +7,9 @@ use crate::group::event::{ConsumerHeartbeat, HeartbeatAnswer, Refusal};
 use crate::group::record::{ConsumerGroupRecord, ConsumerMember};
 
 impl Draft<'_> {
-    /// Lets a member join or go on, and has the group take into account what it says.
+    /// Processes a heartbeat: admits the member, updates its metadata, and advances its assignment toward the target.
     ///
-    /// Rule: Kafka's `GroupMetadataManager.consumerGroupHeartbeat`.
+    /// Follows Kafka's `GroupMetadataManager.consumerGroupHeartbeat`.
     pub(super) fn heartbeat(&mut self, request: &ConsumerHeartbeat) -> Result<HeartbeatAnswer, Refusal> {
         self.admit(request)?;
         let former = self.group().member(&request.member_id);
@@ -26,7 +26,8 @@ impl Draft<'_> {
         })
     }
 
-    /// Takes note of what the member says of itself. Returns whether it subscribes to something else than before.
+    /// Updates the member's metadata from the request, and bumps the group epoch if necessary. Returns whether the
+    /// member's subscription has changed.
     fn describe(&mut self, request: &ConsumerHeartbeat, former: &ConsumerMember) -> Result<bool, Refusal> {
         let description = if is_known(former, request) { None } else { Some(merge(former, request)) };
         let Some(description) = description.filter(|description| description != former) else {
@@ -49,7 +50,7 @@ impl Draft<'_> {
         self.group().assignor(self.surroundings.config).map(|assignor| assignor.name().to_owned())
     }
 
-    /// Takes the member a step nearer to its target.
+    /// Advances the member's current assignment one step toward its target.
     fn reconcile(&mut self, request: &ConsumerHeartbeat, has_subscription_changed: bool) -> Result<(), Refusal> {
         let group = self.group();
         let current = group.member(&request.member_id).assignment;
@@ -68,7 +69,8 @@ impl Draft<'_> {
     }
 }
 
-/// Whether the request plainly says nothing new of the member. It spares most heartbeats a copy of all topics.
+/// Returns true if the request clearly leaves the member's metadata unchanged. This fast path saves most heartbeats
+/// from cloning the topic list.
 fn is_known(former: &ConsumerMember, request: &ConsumerHeartbeat) -> bool {
     let is_kept = |new: &Option<String>, known: &Option<String>| new.is_none() || new == known;
     let timeout_ms = timeout_ms(request);
@@ -86,7 +88,7 @@ fn timeout_ms(request: &ConsumerHeartbeat) -> Option<i32> {
     request.rebalance_timeout.map(|timeout| i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX))
 }
 
-/// The member's description with what the request says anew.
+/// Returns the member's metadata, updated with the fields that the request sets.
 fn merge(former: &ConsumerMember, request: &ConsumerHeartbeat) -> ConsumerMember {
     let topics = request.topics.as_ref().map(|topics| topics.iter().cloned().collect());
     let pattern = match &request.pattern {

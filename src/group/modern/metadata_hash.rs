@@ -1,21 +1,21 @@
-//! A hash of a group's topics, by which a change of them is noticed.
+//! The metadata hash of a group, which detects changes to its subscribed topics.
 
 use twox_hash::XxHash3_64;
 
 use super::topics_image::{TopicImage, TopicsImage};
 
-/// The hash of these topics, whose names are sorted: names, ids and numbers of partitions. Topics that are not there do not
-/// count; it is 0 if none is.
+/// Hashes the name, id and partition count of each topic in `names`, which must be sorted. Topics that do not exist are
+/// skipped, and the hash is 0 if none exists.
 ///
-/// Rule: KIP-1101, `Utils.computeGroupHash`. It is recorded, so that it has to be Kafka's bit by bit: numbers go in with
-/// their low bytes first, and strings as UTF-16 with their length behind.
+/// Follows KIP-1101 and Kafka's `Utils.computeGroupHash`. The hash is stored, so it must match Kafka's bit for bit:
+/// numbers are little-endian, and a string is its UTF-16 code units followed by its length.
 pub(super) fn metadata_hash<'n>(names: impl IntoIterator<Item = &'n str>, topics: &dyn TopicsImage) -> i64 {
     let there = names.into_iter().filter_map(|name| Some((name, topics.find(name)?)));
     let hashes: Vec<u8> = there.flat_map(|(name, topic)| topic_hash(name, topic).to_le_bytes()).collect();
     if hashes.is_empty() { 0 } else { XxHash3_64::oneshot(&hashes).cast_signed() }
 }
 
-/// Rule: `Utils.computeTopicHash`, for partitions without racks.
+/// Hashes one topic like Kafka's `Utils.computeTopicHash`, for partitions without racks.
 fn topic_hash(name: &str, topic: TopicImage) -> u64 {
     let (id_high, id_low) = topic.id.as_u64_pair();
     let mut bytes = vec![FORMAT];
@@ -28,7 +28,7 @@ fn topic_hash(name: &str, topic: TopicImage) -> u64 {
     XxHash3_64::oneshot(&bytes)
 }
 
-/// The first byte, which Kafka changes when the rest does.
+/// The first byte of the hashed data. Kafka changes it when the layout changes.
 const FORMAT: u8 = 0;
 
 #[cfg(test)]
@@ -38,9 +38,9 @@ mod tests {
     use super::*;
     use crate::group::modern::tests::TestTopics;
 
-    /// The numbers come from Kafka 4.4.0, class `Utils`.
+    /// The expected values come from the class `Utils` of Kafka 4.4.0.
     #[test]
-    fn hashes_are_those_that_kafka_computes() {
+    fn hashes_match_kafka() {
         let id = |last: u64| Uuid::from_u64_pair(0x0011_2233_4455_6677, 0x8899_aabb_ccdd_ee00 + last);
         for (name, topic, hash) in [
             ("t", TopicImage { id: id(1), partition_count: 1 }, -2858590301333835989),
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn only_topics_that_are_there_count() {
+    fn missing_topics_do_not_affect_the_hash() {
         let topics = TestTopics::new(&[("a", 1), ("b", 2)]);
         assert_eq!(metadata_hash([], &topics), 0);
         assert_eq!(metadata_hash(["c"], &topics), 0);

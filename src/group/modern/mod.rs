@@ -1,31 +1,32 @@
-//! The `consumer` group: the coordinator shares out the partitions, and tells each member what it is to have (KIP-848).
+//! The `consumer` group protocol (KIP-848), in which the coordinator assigns the partitions.
 //!
-//! [`ModernGroup`] is a function of what it is told: no clock, no log, no thread, no randomness. It answers with the records
-//! that an event asks for, and changes only by applying them; only the times since when members are silent are kept beside.
+//! [`ModernGroup`] is a pure state machine, with no clock, log, thread or randomness. It returns the records for each
+//! event, and changes only when they are applied. The members' timers are the only state that is not in the records.
 //!
-//! Three epochs tell how far the group is. Each change of members, subscriptions or topics begins an epoch of the *group*.
-//! The *targets*, the partitions that members are to have, are computed for it by an assignor, at most once in an interval.
-//! Each *member* goes from one epoch of the targets to the next by its heartbeats, when it has given up what it has to.
+//! There are three epochs. Each change of members, subscriptions or topics bumps the *group epoch*. An assignor then
+//! computes the *target assignment* for that epoch, at most once per assignment interval. Each *member epoch* advances
+//! to the target's epoch through heartbeats, once the member has revoked the partitions that it loses.
 //!
-//! | state | |
+//! | state | meaning |
 //! |---|---|
 //! | `Empty` | there are no members |
-//! | `Assigning` | the targets belong to an older epoch of the group |
-//! | `Reconciling` | members are on their way to their targets |
-//! | `Stable` | all have what they are to have |
+//! | `Assigning` | the target assignment belongs to an older group epoch |
+//! | `Reconciling` | some members have not reached their target assignment |
+//! | `Stable` | all members have their target assignment |
 //!
-//! | file | |
+//! | module | responsibility |
 //! |---|---|
-//! | `group_records` | what the records say of a group: all of its state |
-//! | `draft` | a change that is being worked out: each step sees the records of those before |
-//! | `heartbeat`, `admission`, `removal` | what members ask for, and whether they may |
-//! | `subscriptions`, `targets`, `reconcile` | the steps from a change to the partitions of a member: one for each epoch |
+//! | `group_records` | the persistent state of a group, built from its records |
+//! | `draft` | a tentative change, in which each step sees the records of the earlier steps |
+//! | `heartbeat`, `admission`, `removal` | the members' requests and their validation |
+//! | `subscriptions`, `targets`, `reconcile` | the group epoch, the target assignment and the member epoch, respectively |
 //!
-//! A classic group is another thing, and none becomes one while it has members: a member of the one kind is refused by a
-//! group of the other (`group.consumer.migration.policy=disabled`). With `InconsistentGroupProtocol` if it speaks the classic
-//! protocol, else with `GroupIdNotFound`. A group without members makes room: its tombstones are written first.
+//! A group cannot change its protocol while it has members (`group.consumer.migration.policy=disabled`). A classic
+//! member that joins a KIP-848 group gets `InconsistentGroupProtocol`, and a KIP-848 member that joins a classic group
+//! gets `GroupIdNotFound`. An empty group is converted, after tombstones are written for its old records.
 //!
-//! Rule: Kafka's `ConsumerGroup` and `GroupMetadataManager`, whose answers and records random stories are compared with.
+//! Follows Kafka's `ConsumerGroup` and `GroupMetadataManager`. Tests compare the responses and records with traces of
+//! Kafka's coordinator on random event sequences.
 
 mod admission;
 mod commit;

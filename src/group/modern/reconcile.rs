@@ -1,4 +1,4 @@
-//! How a member gets from the partitions that it has to those that it is to have.
+//! Reconciliation of a member's current assignment with its target assignment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,29 +9,29 @@ use super::topics_image::TopicsImage;
 use crate::group::event::Refusal;
 use crate::group::record::{MemberAssignment, MemberState, TopicIdPartition};
 
-/// What a member's next step depends on.
+/// The inputs for computing a member's next assignment.
 ///
-/// A partition goes from one member to another in three steps: the target changes; the one that has it is told to give it
-/// up, and says that it has; the other gets it. So it is never with two.
+/// A partition moves in three steps: the target assignment changes; the current owner is asked to revoke the partition
+/// and confirms that; the new owner gets it. So it never has two owners.
 #[derive(Debug)]
 pub(super) struct Reconciliation<'r> {
-    /// The epoch of the targets.
+    /// The epoch of the target assignment.
     pub(super) target_epoch: i32,
-    /// The partitions that the member is to have, of topics that it subscribes to.
+    /// The member's target partitions, restricted to the topics that it subscribes to.
     pub(super) target: BTreeSet<TopicIdPartition>,
-    /// Those of them that are still with others.
+    /// The partitions in `target` that other members still own.
     pub(super) unreleased: BTreeSet<TopicIdPartition>,
-    /// The topics that it subscribes to. Not looked up where nobody asks for them.
+    /// The ids of the topics that the member subscribes to. Left empty if the computation does not need them.
     pub(super) topics: BTreeSet<Uuid>,
-    /// Whether it has subscribed to others with this very request.
+    /// Whether the current request changed the member's subscription.
     pub(super) has_subscription_changed: bool,
-    /// The partitions that it says it has.
+    /// The partitions that the member reports as owned, if the request has them.
     pub(super) owned: Option<&'r BTreeSet<TopicIdPartition>>,
 }
 
 impl Reconciliation<'_> {
-    /// The next step of a member that does not say what it has. What it takes to find it grows with what the member is to have,
-    /// not with the group's topics: each join has all members go through it.
+    /// Collects the inputs for a member, with `owned` unset. The cost grows with the member's target and not with the
+    /// group's topics, which matters because each join runs this for all members.
     pub(super) fn new(
         group: &GroupRecords,
         member_id: &str,
@@ -41,7 +41,7 @@ impl Reconciliation<'_> {
         let member = group.member(member_id);
         let target_epoch = group.target_epoch().epoch;
         let target = group.targets.get(member_id).into_iter().flat_map(|target| &**target).copied();
-        // Targets of the group's epoch are made for what everybody subscribes to now.
+        // A target assignment of the current group epoch already matches the current subscriptions.
         let (subscribed, target): (_, BTreeSet<_>) = if !has_subscription_changed && target_epoch == group.epoch() {
             (BTreeSet::new(), target.collect())
         } else {
@@ -63,9 +63,9 @@ impl Reconciliation<'_> {
         }
     }
 
-    /// What the member is to have now; `current` if there is nothing to do for it.
+    /// Returns the member's next assignment, which equals `current` if it cannot advance.
     ///
-    /// Rule: Kafka's `CurrentAssignmentBuilder`.
+    /// Follows Kafka's `CurrentAssignmentBuilder`.
     pub(super) fn next(&self, current: &MemberAssignment) -> Result<MemberAssignment, Refusal> {
         let is_at_target = current.epoch == Some(self.target_epoch);
         let is_waiting_for_itself = match current.state {
@@ -82,8 +82,8 @@ impl Reconciliation<'_> {
         })
     }
 
-    /// Gives up what the member is not to have. Once that is done, it reaches the epoch of the targets and takes what is
-    /// free.
+    /// Revokes the partitions that are not in the target. Once the member owns none of those, moves it to the target
+    /// epoch and assigns the target partitions that no other member owns.
     fn approach_target(&self, current: &MemberAssignment) -> MemberAssignment {
         let (mut assigned, revoking): (BTreeMap<_, _>, BTreeMap<_, _>) =
             current.assigned.iter().partition(|(partition, _)| self.target.contains(partition));
@@ -108,7 +108,8 @@ impl Reconciliation<'_> {
         MemberAssignment { epoch, previous_epoch: current.epoch, state, assigned, revoking: BTreeMap::new() }
     }
 
-    /// Gives up the partitions of topics that the member does not subscribe to any more, without waiting for new targets.
+    /// Revokes the partitions of topics that the member no longer subscribes to, without waiting for a new target
+    /// assignment.
     fn drop_unsubscribed(&self, current: &MemberAssignment) -> MemberAssignment {
         let (assigned, dropped): (BTreeMap<_, _>, BTreeMap<_, _>) =
             current.assigned.iter().partition(|(partition, _)| self.topics.contains(&partition.topic_id));
@@ -123,7 +124,8 @@ impl Reconciliation<'_> {
         MemberAssignment { state: MemberState::UnrevokedPartitions, revoking, ..next }
     }
 
-    /// Whether the member still has any of these, as far as is known.
+    /// Returns whether the member may still own any of `partitions`. If it did not report its partitions, it is assumed
+    /// to own them all.
     fn owns_any(&self, partitions: &BTreeMap<TopicIdPartition, i32>) -> bool {
         match self.owned {
             Some(owned) => partitions.keys().any(|partition| owned.contains(partition)),
@@ -151,12 +153,12 @@ mod tests {
         partitions.iter().map(|(number, epoch)| (partition(*number), *epoch)).collect()
     }
 
-    /// A member in epoch 10 that got 1 and 2 in epoch 9.
+    /// Returns a member in epoch 10 that was assigned partitions 1 and 2 in epoch 9.
     fn member() -> MemberAssignment {
         MemberAssignment { epoch: Some(10), assigned: map(&[(1, 9), (2, 9)]), ..MemberAssignment::default() }
     }
 
-    /// A target of epoch 11 for a member that says nothing.
+    /// Returns a reconciliation toward `target` in epoch 11, for a member that does not report its owned partitions.
     fn towards(target: &[i32]) -> Reconciliation<'static> {
         Reconciliation {
             target_epoch: 11,
@@ -169,17 +171,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_free_is_assigned_at_once() {
+    fn unowned_partitions_are_assigned_immediately() {
         let next = towards(&[1, 2, 3]).next(&member()).unwrap();
         let assigned = map(&[(1, 9), (2, 9), (3, 11)]);
         let expected = MemberAssignment { epoch: Some(11), previous_epoch: Some(10), assigned, ..member() };
         assert_eq!(next, expected);
         let reached = Reconciliation { target: set(&[]), ..towards(&[]) };
-        assert_eq!(reached.next(&expected).unwrap(), expected, "nothing is done twice");
+        assert_eq!(reached.next(&expected).unwrap(), expected, "a reconciled member must stay unchanged");
     }
 
     #[test]
-    fn what_is_to_go_goes_first() {
+    fn revocation_precedes_new_assignment() {
         let revoking = towards(&[2, 3]).next(&member()).unwrap();
         let expected = MemberAssignment {
             epoch: Some(10),
@@ -189,7 +191,7 @@ mod tests {
             revoking: map(&[(1, 9)]),
         };
         assert_eq!(revoking, expected);
-        // As long as the member says nothing, or still has it, nothing happens.
+        // Nothing changes while the member does not report its partitions, or still reports the revoked one.
         let (still, gone) = (set(&[1, 2]), set(&[2]));
         assert_eq!(towards(&[2, 3]).next(&revoking).unwrap(), revoking);
         let owning = |owned| Reconciliation { owned: Some(owned), ..towards(&[2, 3]) };
@@ -197,12 +199,12 @@ mod tests {
         let next = owning(&gone).next(&revoking).unwrap();
         assert_eq!((next.epoch, next.state), (Some(11), MemberState::Stable));
         assert_eq!((next.assigned, next.revoking), (map(&[(2, 9), (3, 11)]), map(&[])));
-        // One that has given it up already is told nothing about it.
+        // A member that has already dropped the partition skips the revocation step.
         assert_eq!(owning(&gone).next(&member()).unwrap().state, MemberState::Stable);
     }
 
     #[test]
-    fn what_others_have_comes_later() {
+    fn partition_is_assigned_only_after_its_owner_releases_it() {
         let waiting = Reconciliation { unreleased: set(&[3]), ..towards(&[1, 2, 3, 4]) };
         let next = waiting.next(&member()).unwrap();
         assert_eq!((next.epoch, next.state), (Some(11), MemberState::UnreleasedPartitions));
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_target_can_give_back_what_was_to_go() {
+    fn newer_target_can_reassign_a_revoked_partition() {
         let revoking = towards(&[2]).next(&member()).unwrap();
         let gone = set(&[2]);
         let newer = Reconciliation { target_epoch: 12, owned: Some(&gone), ..towards(&[1, 2]) };
@@ -222,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_that_are_not_subscribed_to_any_more_go_without_a_new_target() {
+    fn unsubscribed_topics_are_revoked_without_a_new_target() {
         let at_target = Reconciliation { target_epoch: 10, topics: BTreeSet::from([OTHER_TOPIC]), ..towards(&[]) };
         assert_eq!(at_target.next(&member()).unwrap(), member());
         let changed = Reconciliation { has_subscription_changed: true, ..at_target };
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_a_newer_version_makes_the_member_begin_anew() {
+    fn unknown_member_state_fences_the_member_until_it_rejoins() {
         let unknown = MemberAssignment { state: MemberState::Unknown, ..member() };
         assert!(matches!(towards(&[1]).next(&unknown), Err(Refusal::FencedMemberEpoch)));
         let nothing = BTreeSet::new();

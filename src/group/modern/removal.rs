@@ -1,4 +1,4 @@
-//! How members go.
+//! Removal of members from a KIP-848 group, and deletion of the group.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,10 @@ use crate::group::record::{ConsumerGroupRecord, MemberAssignment, TargetEpoch};
 use crate::sync::Arc;
 
 impl GroupRecords {
-    /// The id of the member that is called so. A static member can be named by its instance id alone.
+    /// Resolves the member id of a member that is to be removed. A static member can be identified by its instance id
+    /// alone.
     ///
-    /// Rule: `GroupMetadataManager.consumerGroupLeave` and `classicGroupLeaveToConsumerGroup`.
+    /// Follows Kafka's `GroupMetadataManager.consumerGroupLeave` and `classicGroupLeaveToConsumerGroup`.
     pub(super) fn find_member(&self, member_id: Option<&str>, instance_id: Option<&str>) -> Result<String, Refusal> {
         let Some(instance_id) = instance_id else {
             let known = member_id.filter(|member_id| self.members.contains_key(*member_id));
@@ -24,9 +25,7 @@ impl GroupRecords {
         }
     }
 
-    /// The records by which nothing is known any more.
-    ///
-    /// Rule: `ConsumerGroup.createGroupTombstoneRecords`.
+    /// Returns tombstones for all records of the group. Follows Kafka's `ConsumerGroup.createGroupTombstoneRecords`.
     pub(super) fn tombstones(&self) -> Vec<ConsumerGroupRecord> {
         let member_ids: BTreeSet<_> = self.members.keys().chain(self.targets.keys()).collect();
         let forget_pattern =
@@ -36,16 +35,14 @@ impl GroupRecords {
         if self.has_partition_metadata {
             records.push(ConsumerGroupRecord::PartitionMetadata { is_there: false });
         }
-        // The epoch goes last: while it is there, the group is.
+        // The group epoch is deleted last, because the group exists for as long as that record does.
         records.extend([ConsumerGroupRecord::TargetEpoch(None), ConsumerGroupRecord::Epoch(None)]);
         records
     }
 }
 
 impl Draft<'_> {
-    /// Removes members, and begins an epoch without them.
-    ///
-    /// Rule: `GroupMetadataManager.consumerGroupFenceMembers`.
+    /// Removes members and bumps the group epoch. Follows Kafka's `GroupMetadataManager.consumerGroupFenceMembers`.
     pub(super) fn remove(&mut self, member_ids: &[String]) {
         if member_ids.is_empty() {
             return;
@@ -53,15 +50,15 @@ impl Draft<'_> {
         member_ids.iter().for_each(|member_id| self.forget(member_id));
         self.renew_epoch(true);
         if self.group().members.is_empty() {
-            // The next member finds targets of the present epoch, and need not wait for its own.
+            // Clear the target's timestamp, so that the next member need not wait for the assignment interval.
             let epoch = TargetEpoch { epoch: self.group().epoch(), timestamp: None };
             self.write(ConsumerGroupRecord::TargetEpoch(Some(epoch)));
         }
     }
 
-    /// Lets a static member go that will be back: it keeps its partitions until its session ends.
+    /// Marks a static member as having left temporarily. It keeps its partitions until its session expires.
     ///
-    /// Rule: `GroupMetadataManager.consumerGroupStaticMemberGroupLeave`.
+    /// Follows Kafka's `GroupMetadataManager.consumerGroupStaticMemberGroupLeave`.
     pub(super) fn send_away(&mut self, member_id: &str) {
         let mut assignment = MemberAssignment::clone(&self.group().member(member_id).assignment);
         assignment.epoch = None;
@@ -71,7 +68,7 @@ impl Draft<'_> {
         self.write(ConsumerGroupRecord::Assignment { member_id, assignment: Some(assignment) });
     }
 
-    /// Writes that nothing is known of a member any more.
+    /// Adds tombstones for all records of a member.
     pub(super) fn forget(&mut self, member_id: &str) {
         member_tombstones(member_id).into_iter().for_each(|record| self.write(record));
     }

@@ -1,4 +1,4 @@
-//! What the members of a group subscribe to, compared with the topics that there are.
+//! Resolution of a group's subscriptions against the existing topics, and the group epoch.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +8,9 @@ use crate::client::TopicPattern;
 use crate::group::record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern};
 
 impl Draft<'_> {
-    /// Begins a new epoch of the group if `has_changed` says so, or if topics have changed that it subscribes to.
+    /// Bumps the group epoch if `has_changed` is true, or if the subscribed topics have changed.
     ///
-    /// Rule: Kafka's `GroupMetadataManager.updateSubscriptionMetadata`.
+    /// Follows Kafka's `GroupMetadataManager.updateSubscriptionMetadata`.
     pub(super) fn renew_epoch(&mut self, has_changed: bool) {
         let topics = self.surroundings.topics;
         let is_current = self.has_seen_topics();
@@ -30,11 +30,12 @@ impl Draft<'_> {
         }
     }
 
-    /// Compares the members' patterns with the names of all topics, and forgets those that no member has any more. If the
-    /// known ones are current, only new ones are compared. Returns whether any pattern stands for other topics than before.
+    /// Matches the members' patterns against all topic names, and deletes the patterns that no member uses any more.
+    /// With `are_current`, only new patterns are matched. Returns whether any pattern now matches different topics.
     ///
-    /// Rule: `GroupMetadataManager.maybeUpdateRegularExpressions`. There another thread does it, at intervals, because it
-    /// takes long to ask for each topic who may see it. Here nobody has to be asked, and only new topics make a difference.
+    /// Follows Kafka's `GroupMetadataManager.maybeUpdateRegularExpressions`. Kafka does this periodically on another
+    /// thread, because authorizing each topic is slow. Here there is no authorization, and only topic changes affect
+    /// the result.
     fn resolve_patterns(&mut self, are_current: bool) -> bool {
         let descriptions = self.group().members.values().map(|member| &member.description);
         let wanted: BTreeSet<String> = descriptions.filter_map(|description| description.pattern.clone()).collect();
@@ -59,7 +60,7 @@ impl Draft<'_> {
 
     fn resolve(&self, pattern: &str) -> ResolvedPattern {
         let topics = self.surroundings.topics;
-        // One that cannot be understood here has come with the records of another coordinator, and stands for nothing.
+        // An invalid pattern can only come from records that another coordinator wrote. It matches no topic.
         let pattern = TopicPattern::new(pattern).ok();
         let matches = |name: &&str| pattern.as_ref().is_some_and(|pattern| pattern.matches(name));
         ResolvedPattern {

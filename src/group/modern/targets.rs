@@ -1,4 +1,4 @@
-//! Which partitions the members of a group are to have.
+//! Computation of a group's target assignment.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::sync::Arc;
 use crate::types::{Timestamp, TopicPartition};
 
 impl GroupRecords {
-    /// The time until new targets may be computed; `None` if those that there are belong to the present epoch.
+    /// Returns the time until a new target assignment may be computed, or `None` if none is needed.
     ///
-    /// Rule: KIP-1263, `GroupMetadataManager.canComputeNextTargetAssignment`. A clock that was set back keeps nobody
-    /// waiting.
+    /// Follows KIP-1263 and Kafka's `GroupMetadataManager.canComputeNextTargetAssignment`. If the wall clock was set
+    /// back, there is no wait.
     pub(super) fn wait_for_targets(&self, interval: Duration, now: Timestamp) -> Option<Duration> {
         let last = self.target_epoch();
         if self.members.is_empty() || self.epoch() <= last.epoch {
@@ -29,9 +29,10 @@ impl GroupRecords {
 }
 
 impl Draft<'_> {
-    /// Computes the members' targets if they belong to an older epoch and it is time for new ones.
+    /// Computes a new target assignment if the current one belongs to an older group epoch and the assignment interval
+    /// has passed.
     ///
-    /// Rule: Kafka's `TargetAssignmentBuilder`.
+    /// Follows Kafka's `TargetAssignmentBuilder`.
     pub(super) fn renew_targets(&mut self) {
         let (config, now) = (self.surroundings.config, self.surroundings.now.timestamp);
         if self.group().wait_for_targets(config.assignment_interval, now) != Some(Duration::ZERO) {
@@ -46,11 +47,11 @@ impl Draft<'_> {
         self.write(ConsumerGroupRecord::TargetEpoch(Some(epoch)));
     }
 
-    /// The members whose targets change, with the new ones.
+    /// Runs the assignor. Returns the members whose target changes, each with its new target.
     fn assign(&self, assignor: &dyn PartitionAssignor) -> Vec<(String, BTreeSet<TopicIdPartition>)> {
         let group = self.group();
         let topics = SubscribedTopics::new(group, self.surroundings.topics);
-        // Most members subscribe to the same: what was made for the one before serves the next.
+        // Most members have the same subscription, so reuse the previous member's topic list.
         let (mut last, mut names): (Option<&Member>, Vec<Arc<str>>) = Default::default();
         let members = group.members.iter().map(|(member_id, member)| {
             if last.replace(member).is_none_or(|last| !last.subscribes_as(member)) {
@@ -69,7 +70,8 @@ impl Draft<'_> {
     }
 }
 
-/// The topics of a group that are there: assignors know them by their names, and records by their ids.
+/// The existing topics that a group subscribes to. It converts between topic names, which assignors use, and topic ids,
+/// which records use.
 struct SubscribedTopics {
     by_name: BTreeMap<Arc<str>, TopicImage>,
     names: HashMap<Uuid, Arc<str>>,
@@ -87,7 +89,8 @@ impl SubscribedTopics {
         self.by_name.iter().map(|(name, topic)| (Arc::clone(name), topic.partition_count)).collect()
     }
 
-    /// What an assignor is told of a member. What it was to have by now counts as what it has: that is to stay with it.
+    /// Builds the assignor's input for a member. Its current target is passed as its owned partitions, so that the
+    /// assignment is sticky.
     fn subscription(
         &self,
         member_id: &str,

@@ -1,4 +1,4 @@
-//! When members are taken for dead.
+//! The session and rebalance timers of the members of a KIP-848 group.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use super::group_records::GroupRecords;
 use crate::group::record::{ConsumerGroupRecord, MemberState};
 
-/// Since when members are silent or give up partitions. That is not recorded: after a restart everybody has his whole time
-/// again.
+/// For each member, the time of its last heartbeat and the start of its pending revocation. These times are not stored,
+/// so all timers start again after a restart.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     members: HashMap<String, MemberTimer>,
@@ -16,21 +16,21 @@ pub(super) struct Timers {
 #[derive(Debug)]
 struct MemberTimer {
     heard_at: Instant,
-    /// Whether it is known to be dead.
+    /// Whether the member is known to be dead, so that its session expires immediately.
     is_gone: bool,
-    /// When it was told to give up partitions that it still has.
+    /// The time at which the member was asked to revoke partitions that it still owns.
     revoking_since: Option<Instant>,
 }
 
 impl Timers {
-    /// Notes that a member has shown to be alive.
+    /// Restarts a member's session timer.
     pub(super) fn touch(&mut self, member_id: &str, now: Instant) {
         if let Some(timer) = self.members.get_mut(member_id) {
             timer.heard_at = now;
         }
     }
 
-    /// Gives all members their whole time again, but for those that are gone.
+    /// Restarts all timers. The sessions of members for which `is_gone` returns true expire immediately.
     pub(super) fn restart(&mut self, now: Instant, is_gone: impl Fn(&str) -> bool) {
         for (member_id, timer) in &mut self.members {
             let revoking_since = timer.revoking_since.map(|_| now);
@@ -38,7 +38,7 @@ impl Timers {
         }
     }
 
-    /// Starts and stops what a record asks for.
+    /// Starts or stops the timers that `record` affects.
     pub(super) fn apply(&mut self, record: &ConsumerGroupRecord, now: Instant) {
         match record {
             ConsumerGroupRecord::Member { member_id, member: None } => _ = self.members.remove(member_id),
@@ -56,7 +56,7 @@ impl Timers {
         self.members.entry(member_id.to_owned()).or_insert(timer)
     }
 
-    /// When each member is over if it does nothing until then.
+    /// Returns each member's deadline: the earlier of its session timeout and its rebalance timeout.
     pub(super) fn deadlines<'t>(
         &'t self,
         group: &'t GroupRecords,

@@ -1,4 +1,4 @@
-//! What a group has to know of topics.
+//! The topic metadata that a KIP-848 group needs.
 
 use std::fmt;
 
@@ -7,31 +7,31 @@ use uuid::Uuid;
 use crate::sync::Arc;
 use crate::topic::{Topics, is_internal};
 
-/// The topics that there are.
+/// A view of the existing topics.
 pub(crate) trait TopicsImage: fmt::Debug {
-    /// A number that grows when a topic is created, changed or deleted. Each process may count anew.
+    /// Returns a number that grows when a topic is created, altered or deleted. It is not comparable across restarts.
     fn version(&self) -> u64;
 
-    /// The topic that the name stands for now.
+    /// Returns the topic that currently has this name.
     fn find(&self, name: &str) -> Option<TopicImage>;
 
-    /// The names that patterns are compared with: those of all topics but internal ones.
+    /// Returns the names that patterns are matched against: those of all topics except internal ones.
     fn names(&self) -> Vec<Arc<str>>;
 }
 
-/// What a group has to know of a topic.
+/// The id and partition count of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TopicImage {
     pub(crate) id: Uuid,
     pub(crate) partition_count: i32,
 }
 
-/// The topics of the broker. A change that comes while a group looks at them may be in it or not: the next one has a newer
-/// version in any case.
+/// A live view of the broker's topics. A concurrent change may or may not be visible, but the next view then has a
+/// newer version.
 #[derive(Debug)]
 pub(crate) struct BrokerTopics<'t> {
     topics: &'t Topics,
-    /// Taken before the first look.
+    /// The topics version, read before any topic is looked up.
     version: u64,
 }
 

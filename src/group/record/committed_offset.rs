@@ -1,23 +1,24 @@
-//! Committed offsets as they are stored.
+//! The value of an offset commit record.
 
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer, uuid_field};
 use crate::types::{Offset, Timestamp};
 
-/// A committed offset as it is stored.
+/// A committed offset, as stored in `__consumer_offsets`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CommittedOffset {
     /// The offset of the next record to read.
     pub(crate) offset: Offset,
     /// The leader epoch of the last record that was processed.
     pub(crate) leader_epoch: Option<i32>,
-    /// The consumer's text.
+    /// The metadata string that the consumer committed with the offset.
     pub(crate) metadata: String,
-    /// When the coordinator took the commit, from which it ages: later where it was set back to the end of a log, and where the
-    /// wall clock was set.
+    /// The time of the commit, from which its retention counts. It is renewed when the offset is clamped to the log
+    /// end, and after a jump of the wall clock.
     pub(crate) commit_timestamp: Timestamp,
-    /// When it may be forgotten, whatever the retention; only very old clients set it.
+    /// The time at which the offset expires, overriding the retention setting. Only very old clients and the engine's
+    /// own readers set it.
     pub(crate) expire_timestamp: Option<Timestamp>,
-    /// The topic's id. All zeros means none, on disk too.
+    /// The topic id. On disk, all zeros means none.
     pub(crate) topic_id: Option<[u8; 16]>,
 }
 
@@ -55,7 +56,7 @@ impl CommittedOffset {
         writer.string(&self.metadata)?;
         writer.i64(self.commit_timestamp);
         match &self.topic_id {
-            // A tagged field with its default value is left out.
+            // A tagged field is omitted if it has its default value.
             None | Some(NO_TOPIC_ID) => writer.end_of_struct(&[]),
             Some(topic_id) => writer.end_of_struct(&[(TOPIC_ID_TAG, topic_id)]),
         }
@@ -72,7 +73,7 @@ impl CommittedOffset {
     }
 }
 
-/// The version in which committed offsets are written, the newest.
+/// The version in which committed offsets are written, which is the newest.
 const VERSION: i16 = 4;
 
 /// The only version of a committed offset with an expire timestamp.
@@ -81,7 +82,7 @@ const EXPIRING_VERSION: i16 = 1;
 /// The tag of the topic id in version 4 of a committed offset.
 const TOPIC_ID_TAG: u32 = 0;
 
-/// Kafka's id of no topic, the default of the tagged field.
+/// Kafka's all-zero id for "no topic", which is the default of the tagged field.
 pub(super) const NO_TOPIC_ID: [u8; 16] = [0; 16];
 
 #[cfg(test)]
@@ -91,7 +92,7 @@ mod tests {
     use crate::group::record::tests::samples::*;
 
     #[test]
-    fn committed_offsets_of_all_versions_are_read() {
+    fn committed_offsets_of_all_versions_decode() {
         let v1 = CommittedOffset { expire_timestamp: Some(1_700_000_600_000), ..committed() };
         let v3 = CommittedOffset { leader_epoch: Some(7), ..committed() };
         let mut topic_id = [0; 16];
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_id_has_sixteen_bytes_and_zeros_mean_none() {
+    fn topic_id_must_be_sixteen_bytes_and_zeros_mean_none() {
         let stem = COMMIT_V4.strip_suffix(" 00").unwrap();
         let zeros = format!("{stem} 01 00 10{}", " 00".repeat(16));
         let v4 = CommittedOffset { leader_epoch: Some(7), ..committed() };

@@ -1,4 +1,4 @@
-//! What is stored of a `consumer` group: one record for each thing that changes by itself.
+//! The records of a KIP-848 group. Each part of its state that can change independently has its own record.
 
 use std::collections::BTreeSet;
 
@@ -9,27 +9,27 @@ use super::value::{Versions, decode_value};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::types::Timestamp;
 
-/// One thing that is known of a `consumer` group. `None` forgets it.
+/// One record of a KIP-848 group. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ConsumerGroupRecord {
-    /// What the members have to agree on.
+    /// The group epoch.
     Epoch(Option<GroupEpoch>),
-    /// The topics of the group, as versions before 4.1 kept them. What was in it is not kept, and it is written as a
-    /// tombstone only.
+    /// The group's topic metadata, as Kafka stored it before version 4.1. The value is not decoded, and only tombstones
+    /// are written.
     PartitionMetadata { is_there: bool },
-    /// A member, as it has described itself.
+    /// A member's metadata and subscription.
     Member { member_id: String, member: Option<ConsumerMember> },
-    /// When the targets of the members were computed.
+    /// The epoch and time of the target assignment.
     TargetEpoch(Option<TargetEpoch>),
-    /// The partitions that a member is to have.
+    /// A member's target assignment.
     Target { member_id: String, partitions: Option<BTreeSet<TopicIdPartition>> },
-    /// The partitions that a member has.
+    /// A member's current assignment.
     Assignment { member_id: String, assignment: Option<MemberAssignment> },
-    /// The topics that a pattern stands for.
+    /// The topics that a subscription pattern matches.
     Pattern { pattern: String, topics: Option<ResolvedPattern> },
 }
 
-/// The epoch of a group, which grows with each change that asks for new targets.
+/// The group epoch, which grows with each change that requires a new target assignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupEpoch {
     pub(crate) epoch: i32,
@@ -37,31 +37,31 @@ pub(crate) struct GroupEpoch {
     pub(crate) metadata_hash: i64,
 }
 
-/// The group's epoch that the targets belong to.
+/// The group epoch for which the target assignment was computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TargetEpoch {
     pub(crate) epoch: i32,
-    /// When they were computed. `None`: the next ones need not wait.
+    /// The time of the computation. `None` means that the next one need not wait for the assignment interval.
     pub(crate) timestamp: Option<Timestamp>,
 }
 
-/// What a pattern stood for when it was last compared with the names of all topics.
+/// The result of matching a subscription pattern against all topic names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResolvedPattern {
     pub(crate) topics: BTreeSet<String>,
-    /// Which state of the topics that was.
+    /// The topics version that the pattern was matched against.
     pub(crate) version: i64,
-    /// When that was.
+    /// The time of the match.
     pub(crate) timestamp: Timestamp,
 }
 
 impl ConsumerGroupRecord {
-    /// Whether records of this type are of a `consumer` group.
+    /// Returns whether `record_type` belongs to a KIP-848 group.
     pub(super) fn has_type(record_type: i16) -> bool {
         matches!(record_type, EPOCH..=ASSIGNMENT | PATTERN)
     }
 
-    /// Reads the rest of a key and the value. Also returns the group.
+    /// Decodes a record from its value and from the key after the record type. Returns the group id and the record.
     pub(super) fn decode(
         record_type: i16,
         key: Reader<'_>,
@@ -97,7 +97,7 @@ impl ConsumerGroupRecord {
         Ok((group, record))
     }
 
-    /// Writes the key: type, group, and the name within the group if there is one.
+    /// Encodes the key: the record type, the group id, and the member id or pattern if the type has one.
     pub(super) fn encode_key(&self, group: &str, writer: &mut Writer<'_>) -> Result<(), TooLong> {
         let (record_type, name) = match self {
             ConsumerGroupRecord::Epoch(_) => (EPOCH, None),
@@ -113,7 +113,7 @@ impl ConsumerGroupRecord {
         name.map_or(Ok(()), |name| writer.string(name))
     }
 
-    /// Writes the value. Whether there is one.
+    /// Encodes the value. Returns false for a tombstone.
     pub(super) fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, Unwritable> {
         let written = match self {
             ConsumerGroupRecord::Epoch(epoch) => encode_value(epoch.as_ref(), GroupEpoch::encode, value),
@@ -134,7 +134,7 @@ impl ConsumerGroupRecord {
         Ok(written?)
     }
 
-    /// Not less than the bytes that it takes in key and value, but for the group's name and some numbers.
+    /// Returns an upper bound on the encoded size of key and value, excluding the group id and fixed-size fields.
     pub(super) fn len_max(&self) -> usize {
         match self {
             ConsumerGroupRecord::Epoch(_)
@@ -158,7 +158,7 @@ impl ConsumerGroupRecord {
     }
 }
 
-/// The group, and the member or pattern if keys of this type name one.
+/// Decodes the group id and the member id or pattern. The second string is empty for record types without one.
 fn decode_key(record_type: i16, mut key: Reader<'_>) -> Result<(String, String), Malformed> {
     let group = key.string()?.to_owned();
     let name = match record_type {
@@ -169,7 +169,7 @@ fn decode_key(record_type: i16, mut key: Reader<'_>) -> Result<(String, String),
     Ok((group, name))
 }
 
-/// Writes the version and `content`, if there is any.
+/// Encodes the version and `content`. Returns false, and writes nothing, if `content` is `None`.
 fn encode_value<T>(
     content: Option<&T>,
     encode: fn(&T, &mut Writer<'_>) -> Result<(), TooLong>,
@@ -222,7 +222,7 @@ impl ResolvedPattern {
     }
 }
 
-/// The end of a struct whose tag 0 is an i64 that is left out if it is 0.
+/// Reads the tagged fields at the end of a struct, and returns the i64 with tag 0. That field defaults to 0.
 fn tagged_i64(reader: &mut Reader<'_>) -> Result<i64, Malformed> {
     let mut value = 0;
     reader.end_of_struct(|tag, bytes| {
@@ -253,11 +253,12 @@ const TARGET: i16 = 7;
 const ASSIGNMENT: i16 = 8;
 const PATTERN: i16 = 16;
 
-/// All of these values have one version.
+/// All these record types have only version 0.
 const VERSIONS: Versions = Versions { newest: 0, flexible_since: 0 };
 
-/// The bytes of a partition that is the only one of its topic, with its epoch.
+/// An upper bound on the encoded size of one partition with its epoch, which is reached if it is the only one of its
+/// topic.
 const PARTITION_LEN_MAX: usize = 40;
 
-/// The tag of the metadata hash (KIP-1101), and of the timestamp of targets (KIP-1263).
+/// The tag of the metadata hash (KIP-1101), and of the target assignment's timestamp (KIP-1263).
 const I64_TAG: u32 = 0;

@@ -1,10 +1,10 @@
-//! What a member of a `consumer` group has said of itself, as it is stored.
+//! The value of the member metadata record of a KIP-848 group.
 
 use std::collections::BTreeSet;
 
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 
-/// What a member has said of itself.
+/// The metadata and subscription of a member of a KIP-848 group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ConsumerMember {
     /// `group.instance.id` of a static member.
@@ -13,26 +13,26 @@ pub(crate) struct ConsumerMember {
     pub(crate) rack_id: Option<String>,
     /// `client.id`.
     pub(crate) client_id: String,
-    /// Where it runs.
+    /// The host that the member connects from.
     pub(crate) client_host: String,
-    /// The topics that it subscribes to by name.
+    /// The topics that the member subscribes to by name.
     pub(crate) topics: BTreeSet<String>,
-    /// The pattern by which it subscribes to topics, too.
+    /// The pattern that the member also subscribes to.
     pub(crate) pattern: Option<String>,
-    /// Milliseconds that it may take to give up partitions.
+    /// How long the member may take to revoke partitions, in milliseconds.
     pub(crate) rebalance_timeout_ms: Option<i32>,
-    /// Name of the assignor that it asks for.
+    /// The name of the server-side assignor that the member requests.
     pub(crate) assignor: Option<String>,
-    /// What a member has that speaks the classic protocol.
+    /// `Some` if the member uses the classic protocol.
     pub(crate) classic: Option<ClassicMember>,
 }
 
-/// What is kept of a member that speaks the classic protocol.
+/// The additional metadata of a member that uses the classic protocol in a KIP-848 group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClassicMember {
-    /// Milliseconds it may be silent.
+    /// The session timeout, in milliseconds.
     pub(crate) session_timeout_ms: i32,
-    /// Assignors by name, with what it tells them.
+    /// The name of each supported assignor, with the member's metadata for it.
     pub(crate) protocols: Vec<(String, Vec<u8>)>,
 }
 
@@ -47,7 +47,8 @@ impl ConsumerMember {
             pattern: reader.nullable_string()?.filter(|pattern| !pattern.is_empty()).map(str::to_owned),
             rebalance_timeout_ms: reader.optional_i32()?,
             assignor: reader.nullable_string()?.map(str::to_owned),
-            // That no field means an empty one, and not none, is a slip in Kafka's schema that its readers depend on.
+            // In Kafka's schema, a missing tagged field means an empty struct instead of null. Its readers depend on
+            // that quirk.
             classic: Some(ClassicMember::default()),
         };
         reader.end_of_struct(|tag, bytes| {
@@ -77,7 +78,7 @@ impl ConsumerMember {
         writer.end_of_struct(&[(CLASSIC_TAG, &classic)])
     }
 
-    /// Not less than the bytes that its strings take.
+    /// Returns an upper bound on the encoded size of the member's variable-length fields.
     pub(super) fn len_max(&self) -> usize {
         let optional = [&self.instance_id, &self.rack_id, &self.pattern, &self.assignor];
         let strings = optional.into_iter().flatten().chain([&self.client_id, &self.client_host]);
@@ -120,7 +121,7 @@ impl ClassicMember {
     }
 }
 
-/// Names of topics, which are written in their order.
+/// Decodes an array of topic names.
 pub(super) fn decode_topics(reader: &mut Reader<'_>) -> Result<BTreeSet<String>, Malformed> {
     let mut topics = BTreeSet::new();
     for _ in 0..reader.array_count()? {
@@ -129,23 +130,23 @@ pub(super) fn decode_topics(reader: &mut Reader<'_>) -> Result<BTreeSet<String>,
     Ok(topics)
 }
 
-/// The inverse of [`decode_topics`].
+/// Encodes an array of topic names, in sorted order.
 pub(super) fn encode_topics(topics: &BTreeSet<String>, writer: &mut Writer<'_>) -> Result<(), TooLong> {
     writer.array_count(topics.len())?;
     topics.iter().try_for_each(|topic| writer.string(topic))
 }
 
-/// Not less than the bytes of [`encode_topics`].
+/// Returns an upper bound on the size that [`encode_topics`] writes.
 pub(super) fn topics_len_max(topics: &BTreeSet<String>) -> usize {
     topics.iter().map(|topic| LEN_LEN_MAX + topic.len()).sum()
 }
 
-/// The bytes that lengths and tags of a small struct take.
+/// An upper bound on the bytes for the length prefixes and tags of a small struct.
 const LEN_LEN_MAX: usize = 10;
 
-/// The tag of what only members with the classic protocol have.
+/// The tag of the classic member metadata.
 const CLASSIC_TAG: u32 = 0;
 
-// What a nullable struct begins with.
+// The first byte of a nullable struct.
 const ABSENT: i8 = 0;
 const PRESENT: i8 = 1;

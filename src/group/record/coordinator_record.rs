@@ -1,4 +1,4 @@
-//! One record of `__consumer_offsets`, from and to its bytes.
+//! Encoding and decoding of one record of `__consumer_offsets`.
 
 use super::committed_offset::CommittedOffset;
 use super::consumer_group_record::ConsumerGroupRecord;
@@ -17,30 +17,30 @@ pub(crate) enum CoordinatorRecord {
         group: String,
         topic: String,
         partition: i32,
-        /// `None`: the commit is forgotten.
+        /// `None` is a tombstone, which deletes the commit.
         committed: Option<CommittedOffset>,
     },
     /// The state of a classic group.
     GroupMetadata {
         group: String,
-        /// `None`: the group is forgotten.
+        /// `None` is a tombstone, which deletes the group's metadata.
         metadata: Option<GroupMetadata>,
     },
-    /// One thing that is known of a `consumer` group.
+    /// A record of a KIP-848 group.
     ConsumerGroup { group: String, record: ConsumerGroupRecord },
-    /// One thing that is known of a share group.
+    /// A record of a share group.
     ShareGroup { group: String, record: ShareGroupRecord },
     /// A record of a type that this version does not use. It cannot be written.
     Skipped { record_type: i16 },
 }
 
 impl CoordinatorRecord {
-    /// Reads a record from its key and value.
+    /// Decodes a record from its key and value.
     ///
     /// # Errors
     ///
-    /// Bytes that do not follow the format to their end, and values of unknown versions. A record of an unknown type is
-    /// not an error but [`Skipped`](CoordinatorRecord::Skipped), whatever its bytes.
+    /// Fails on malformed or trailing bytes, and on a value of an unknown version. A record of an unknown type is not
+    /// an error: it decodes as [`Skipped`](CoordinatorRecord::Skipped), whatever its bytes.
     pub(crate) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Self, MalformedOffsets> {
         let mut reader = Reader::new(key);
         let record_type = reader.i16().map_err(MalformedOffsets::Key)?;
@@ -67,12 +67,12 @@ impl CoordinatorRecord {
         }
     }
 
-    /// Appends the record's bytes to `key` and `value`. Whether there is a value: false for a tombstone, whose value is
-    /// null and not empty.
+    /// Appends the record's encoding to `key` and `value`. Returns false for a tombstone, whose value must be written
+    /// as null instead of empty.
     ///
     /// # Errors
     ///
-    /// [`Unwritable`]; both buffers are then as they were.
+    /// [`Unwritable`]. Both buffers are then unchanged.
     pub(crate) fn encode(&self, key: &mut Vec<u8>, value: &mut Vec<u8>) -> Result<bool, Unwritable> {
         let (key_len, value_len) = (key.len(), value.len());
         let encoded = self.encode_key(key).and_then(|()| self.encode_value(value));
@@ -83,7 +83,7 @@ impl CoordinatorRecord {
         encoded
     }
 
-    /// The group and the partition that it has committed, or forgotten, an offset of.
+    /// Returns the group and partition of an offset commit or its tombstone, or `None` for other record types.
     pub(crate) fn committed_partition(&self) -> Option<(&str, TopicPartition)> {
         match self {
             CoordinatorRecord::OffsetCommit { group, topic, partition, .. } => {
@@ -93,9 +93,10 @@ impl CoordinatorRecord {
         }
     }
 
-    /// Not less than the bytes that the record takes in a batch.
+    /// Returns an upper bound on the bytes that the record takes in a batch.
     pub(crate) fn len_max(&self) -> usize {
-        /// Numbers, lengths and a topic id, in key, value and the record around them.
+        /// An upper bound on the fixed-size fields, length prefixes and topic id in the key, the value and the
+        /// enclosing record.
         const FIXED: usize = 100;
         match self {
             CoordinatorRecord::OffsetCommit { group, topic, committed, .. } => {
@@ -161,5 +162,5 @@ const OLD_OFFSET_COMMIT: i16 = 0;
 const OFFSET_COMMIT: i16 = 1;
 const GROUP_METADATA: i16 = 2;
 
-/// The versions of both values.
+/// The versions of offset commit values and of group metadata values.
 const VERSIONS: Versions = Versions { newest: 4, flexible_since: 4 };

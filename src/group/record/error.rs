@@ -1,18 +1,18 @@
-//! Why records of `__consumer_offsets` cannot be read or written.
+//! Errors in decoding and encoding the records of `__consumer_offsets`.
 
 use std::error::Error as StdError;
 use std::fmt;
 
 use crate::primitive::{Malformed, TooLong};
 
-/// Why a record of `__consumer_offsets` cannot be read.
+/// The reason why a record of `__consumer_offsets` cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MalformedOffsets {
-    /// The key's bytes do not hold.
+    /// The key is malformed.
     Key(Malformed),
-    /// The value's bytes do not hold.
+    /// The value is malformed.
     Value(Malformed),
-    /// A value of a version that is newer than this code. Passing over it could bring an older commit back to life.
+    /// The value has an unknown version. Skipping it could resurrect an older commit, so it is an error.
     UnknownVersion { record_type: i16, version: i16 },
 }
 
@@ -30,12 +30,12 @@ impl fmt::Display for MalformedOffsets {
 
 impl StdError for MalformedOffsets {}
 
-/// Why a record cannot be written.
+/// The reason why a record of `__consumer_offsets` cannot be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unwritable {
     /// A string, such as the group's id, is too long for the format.
     TooLong(TooLong),
-    /// It is a [`CoordinatorRecord::Skipped`], whose content is not known.
+    /// The record's content was skipped during decoding, so it is unknown. See [`CoordinatorRecord::Skipped`].
     Skipped { record_type: i16 },
 }
 
@@ -49,7 +49,7 @@ impl fmt::Display for Unwritable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Unwritable::TooLong(cause) => write!(f, "an offsets record cannot hold {cause}"),
-            Unwritable::Skipped { record_type } => write!(f, "offsets records of type {record_type} are not written"),
+            Unwritable::Skipped { record_type } => write!(f, "offsets records of type {record_type} cannot be encoded"),
         }
     }
 }

@@ -1,48 +1,48 @@
-//! The state of a classic group, as it is stored.
+//! The value of the metadata record of a classic group.
 
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::types::Timestamp;
 
-/// The state of a classic group as it is stored after each rebalance.
+/// The state of a classic group, as stored after each rebalance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupMetadata {
-    /// `consumer` for consumers; empty for a group that never had members.
+    /// The protocol type: `consumer` for consumers, or empty if the group never had members.
     pub(crate) protocol_type: String,
-    /// Counts the rebalances.
+    /// The generation id.
     pub(crate) generation: i32,
-    /// Name of the assignor that all members agreed on.
+    /// The name of the assignor that the group chose.
     pub(crate) protocol: Option<String>,
-    /// Member id of the member that runs the assignor.
+    /// The member id of the leader, which runs the assignor.
     pub(crate) leader: Option<String>,
-    /// When the group came into its present state.
+    /// The time at which the group entered its current state.
     pub(crate) state_timestamp: Option<Timestamp>,
-    /// Empty in an empty group.
     pub(crate) members: Vec<MemberMetadata>,
 }
 
-/// A member of a classic group as it is stored.
+/// A member's entry in the metadata record of a classic group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberMetadata {
-    /// The id that the coordinator gave it.
+    /// The member id that the coordinator issued.
     pub(crate) member_id: String,
     /// `group.instance.id` of a static member.
     pub(crate) instance_id: Option<String>,
     /// `client.id`.
     pub(crate) client_id: String,
-    /// Where it runs.
+    /// The host that the member connects from.
     pub(crate) client_host: String,
-    /// Milliseconds it may take to join again. `None` in old records: as the session timeout.
+    /// How long the member may take to rejoin, in milliseconds. `None` in old records, where the session timeout
+    /// applies.
     pub(crate) rebalance_timeout_ms: Option<i32>,
-    /// Milliseconds it may be silent.
+    /// The session timeout, in milliseconds.
     pub(crate) session_timeout_ms: i32,
-    /// What it told the assignor, opaque to the coordinator.
+    /// The member's metadata for the chosen assignor, opaque to the coordinator.
     pub(crate) subscription: Vec<u8>,
-    /// What the assignor gave it, opaque to the coordinator.
+    /// The member's assignment from the leader, opaque to the coordinator.
     pub(crate) assignment: Vec<u8>,
 }
 
 impl GroupMetadata {
-    /// Not less than the bytes that its strings and members take.
+    /// Returns an upper bound on the encoded size of the group's strings and members.
     pub(super) fn len_max(&self) -> usize {
         let strings = [&self.protocol, &self.leader].into_iter().flatten().chain([&self.protocol_type]);
         strings.map(String::len).sum::<usize>() + self.members.iter().map(MemberMetadata::len_max).sum::<usize>()
@@ -79,7 +79,7 @@ impl GroupMetadata {
 
 impl MemberMetadata {
     fn len_max(&self) -> usize {
-        /// Lengths and numbers.
+        /// An upper bound on the length prefixes and fixed-size fields of one member.
         const FIXED: usize = 40;
         let strings = [&self.member_id, &self.client_id, &self.client_host].into_iter().chain(&self.instance_id);
         FIXED + strings.map(String::len).sum::<usize>() + self.subscription.len() + self.assignment.len()
@@ -112,7 +112,8 @@ impl MemberMetadata {
     }
 }
 
-/// Version 4 of group metadata says the same in other bytes, which older readers do not know.
+/// The version in which group metadata is written. Version 4 has the same fields in the flexible encoding, which older
+/// readers do not support.
 const VERSION: i16 = 3;
 
 #[cfg(test)]
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn group_metadata_of_all_versions_is_read() {
+    fn group_metadata_of_all_versions_decodes() {
         for version in 0..=4 {
             let mut expected = stable_group();
             if version < 2 {

@@ -1,4 +1,4 @@
-//! Which partitions a member of a `consumer` group has, and which it is to have, as they are stored.
+//! The values of the current assignment and target assignment records of a KIP-848 member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,28 +6,28 @@ use uuid::Uuid;
 
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 
-/// A partition of one certain topic: one that gets the same name later has another id.
+/// A partition, identified by topic id. A recreated topic with the same name has a different id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct TopicIdPartition {
     pub(crate) topic_id: Uuid,
     pub(crate) partition: i32,
 }
 
-/// What a member has, and how far it is on its way to what it is to have.
+/// A member's current assignment and its reconciliation state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberAssignment {
-    /// The epoch that the member has reached. `None`: a static member that has left and will be back.
+    /// The member epoch. `None` for a static member that has left temporarily.
     pub(crate) epoch: Option<i32>,
-    /// The one before. A member whose answer was lost still names it.
+    /// The previous member epoch. A member that lost the last response still sends it.
     pub(crate) previous_epoch: Option<i32>,
     pub(crate) state: MemberState,
-    /// Its partitions, with the epoch in which it got each.
+    /// The assigned partitions, each with the epoch in which it was assigned.
     pub(crate) assigned: BTreeMap<TopicIdPartition, i32>,
-    /// Partitions that it was told to give up, and has not yet.
+    /// The partitions that the member was asked to revoke and has not revoked yet.
     pub(crate) revoking: BTreeMap<TopicIdPartition, i32>,
 }
 
-/// Of a member that is about to join.
+/// The assignment of a member that is about to join.
 impl Default for MemberAssignment {
     fn default() -> Self {
         MemberAssignment {
@@ -40,16 +40,16 @@ impl Default for MemberAssignment {
     }
 }
 
-/// What a member waits for.
+/// A member's reconciliation state, with Kafka's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberState {
-    /// Nothing: it has what it was to have in its epoch.
+    /// The member has its full target assignment for its epoch.
     Stable,
-    /// Its own giving up of partitions.
+    /// The member must revoke partitions before it can advance.
     UnrevokedPartitions,
-    /// Others, who have partitions that it is to have.
+    /// The member is waiting for other members to release partitions of its target.
     UnreleasedPartitions,
-    /// Something that only a newer version understands.
+    /// A state that only a newer version knows.
     Unknown,
 }
 
@@ -74,14 +74,14 @@ impl MemberState {
 }
 
 impl MemberAssignment {
-    /// Whether the member has what the targets of that epoch say.
+    /// Returns whether the member has its full target assignment for `target_epoch`.
     pub(crate) fn is_reconciled_to(&self, target_epoch: i32) -> bool {
         self.state == MemberState::Stable && self.epoch == Some(target_epoch)
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, Malformed> {
         let epoch = reader.i32()?;
-        // Where no epoch is stored with a partition, as before KIP-1251, it counts from the member's.
+        // Records from before KIP-1251 have no epoch for each partition. The member epoch is used instead.
         let default_epoch = epoch.max(0);
         let assignment = MemberAssignment {
             epoch: (epoch != AWAY).then_some(epoch),
@@ -106,7 +106,7 @@ impl MemberAssignment {
     }
 }
 
-/// The partitions that a member is to have.
+/// Decodes a member's target assignment.
 pub(super) fn decode_target(reader: &mut Reader<'_>, _version: i16) -> Result<BTreeSet<TopicIdPartition>, Malformed> {
     let partitions = decode_partitions(reader, 0)?.into_keys().collect();
     reader.end_of_struct(|_, _| Ok(()))?;
@@ -120,7 +120,8 @@ pub(super) fn encode_target(partitions: &BTreeSet<TopicIdPartition>, writer: &mu
     writer.end_of_struct(&[])
 }
 
-/// An array of topics, each with its partitions and perhaps their epochs.
+/// Decodes an array of topics with their partitions. Each partition gets its stored assignment epoch, or else
+/// `default_epoch`.
 fn decode_partitions(
     reader: &mut Reader<'_>,
     default_epoch: i32,
@@ -155,7 +156,7 @@ fn decode_numbers(reader: &mut Reader<'_>) -> Result<Vec<i32>, Malformed> {
     Ok(numbers)
 }
 
-/// The inverse of [`decode_partitions`], for sorted partitions of which all have an epoch or none.
+/// The inverse of [`decode_partitions`]. `partitions` must be sorted, and either all or none must have an epoch.
 fn encode_partitions(partitions: &[(TopicIdPartition, Option<i32>)], writer: &mut Writer<'_>) -> Result<(), TooLong> {
     let topics = || partitions.chunk_by(|(left, _), (right, _)| left.topic_id == right.topic_id);
     writer.array_count(topics().count())?;
@@ -182,11 +183,11 @@ fn encode_numbers(numbers: &[i32], writer: &mut Writer<'_>) -> Result<(), TooLon
     Ok(())
 }
 
-/// Kafka's epoch of a static member that has left and will be back.
+/// Kafka's member epoch for a static member that has left temporarily.
 const AWAY: i32 = -2;
 
 /// The tag of the epochs in which partitions were assigned (KIP-1251).
 const EPOCHS_TAG: u32 = 0;
 
-/// A flexible array that is null.
+/// The flexible encoding of a null array.
 const NULL_ARRAY: &[u8] = &[0];

@@ -1,5 +1,5 @@
-//! What is stored of a share group in `__consumer_offsets`: that the name is taken, and which partitions have state in
-//! `__share_group_state`.
+//! The records of a share group in `__consumer_offsets`. They reserve the group's name, and list the partitions that
+//! have state in `__share_group_state`.
 
 use uuid::Uuid;
 
@@ -8,29 +8,29 @@ use super::error::{MalformedOffsets, Unwritable};
 use super::value::{Versions, decode_value};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 
-/// One thing that is known of a share group. `None` forgets it.
+/// One record of a share group. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ShareGroupRecord {
-    /// What grows with each change.
+    /// The group epoch.
     Epoch(Option<GroupEpoch>),
-    /// Which partitions have state.
+    /// The partitions that have share state.
     Topics(Option<SharedTopics>),
-    /// What Kafka's coordinator has recorded of members in other processes. It is not kept, and written as a tombstone only: Kafka
-    /// cannot read on where a group went without it.
+    /// A membership record that Kafka's coordinator wrote. The value is not decoded, and only tombstones are written.
+    /// Kafka cannot load a partition in which a group was deleted without these tombstones.
     Members { record_type: i16, member_id: Option<String>, is_there: bool },
 }
 
-/// The topics that a group shares.
+/// The topics for which a share group has state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SharedTopics {
-    /// Those whose state is being made.
+    /// The topics whose share state is being initialized.
     pub(crate) initializing: Vec<SharedTopic>,
     pub(crate) initialized: Vec<SharedTopic>,
-    /// Those whose state is being deleted.
+    /// The topics whose share state is being deleted.
     pub(crate) deleting: Vec<(Uuid, String)>,
 }
 
-/// A topic, and those of its partitions that are shared.
+/// A topic, with those of its partitions for which a share group has state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SharedTopic {
     pub(crate) topic_id: Uuid,
@@ -39,12 +39,12 @@ pub(crate) struct SharedTopic {
 }
 
 impl ShareGroupRecord {
-    /// Whether records of this type are of a share group.
+    /// Returns whether `record_type` belongs to a share group.
     pub(super) fn has_type(record_type: i16) -> bool {
         (MEMBER..=TOPICS).contains(&record_type)
     }
 
-    /// Reads the rest of a key and the value. Also returns the group.
+    /// Decodes a record from its value and from the key after the record type. Returns the group id and the record.
     pub(super) fn decode(
         record_type: i16,
         mut key: Reader<'_>,
@@ -73,7 +73,7 @@ impl ShareGroupRecord {
         member_id.map_or(Ok(()), |member_id| writer.string(member_id))
     }
 
-    /// Writes the value. Whether there is one.
+    /// Encodes the value. Returns false for a tombstone.
     pub(super) fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, Unwritable> {
         let mut writer = Writer::new(value, Encoding::Flexible);
         match self {
@@ -97,7 +97,7 @@ impl ShareGroupRecord {
         Ok(true)
     }
 
-    /// Not less than the bytes that it takes in key and value, but for the group's name and some numbers.
+    /// Returns an upper bound on the encoded size of key and value, excluding the group id and fixed-size fields.
     pub(super) fn len_max(&self) -> usize {
         let topics = match self {
             ShareGroupRecord::Topics(Some(topics)) => topics,
@@ -170,7 +170,7 @@ const TARGET: i16 = 13;
 const ASSIGNMENT: i16 = 14;
 pub(super) const TOPICS: i16 = 15;
 
-/// Both values have one version.
+/// The epoch and topics values both have only version 0.
 const VERSIONS: Versions = Versions { newest: 0, flexible_since: 0 };
 
 #[cfg(test)]
@@ -180,7 +180,7 @@ mod tests {
     use crate::group::record::tests::samples::bytes;
 
     #[test]
-    fn bytes_are_kafkas() {
+    fn share_group_record_encoding_matches_kafka() {
         let topic_id = Uuid::from_u128(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
         let topic = SharedTopic { topic_id, name: "t".to_owned(), partitions: vec![0] };
         let topics = SharedTopics { initialized: vec![topic], ..SharedTopics::default() };

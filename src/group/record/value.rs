@@ -1,18 +1,19 @@
-//! What all values begin with.
+//! The version prefix that all record values share.
 
 use super::error::MalformedOffsets;
 use crate::primitive::{Encoding, Malformed, Reader};
 
-/// The versions that there are of a value.
+/// The supported versions of a record value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Versions {
-    /// The newest one that can be read.
+    /// The newest version that can be decoded.
     pub(super) newest: i16,
-    /// The first one with the flexible encoding.
+    /// The first version with the flexible encoding.
     pub(super) flexible_since: i16,
 }
 
-/// Reads the version, chooses the encoding, lets `body` read the rest and refuses what it leaves.
+/// Decodes a value: reads the version, selects the encoding, calls `body` for the fields, and rejects trailing bytes.
+/// Returns `None` for a tombstone.
 pub(super) fn decode_value<T>(
     record_type: i16,
     versions: Versions,

@@ -1,4 +1,4 @@
-//! What groups have committed, and for how long.
+//! The storm's commit steps, and its checks of committed offsets and their expiry.
 
 use thalweg::simulation::Background;
 use thalweg::{Consumer, ConsumerConfig, Error, ErrorKind, GroupState, Offset, TopicPartition};
@@ -8,7 +8,8 @@ use crate::model::{GROUPS, Moment, topic_of};
 use crate::world::{Checked, World};
 
 impl World {
-    /// Before a consumer does anything: it may commit what it has read, if it commits by itself and is allowed to.
+    /// Records in the model that a consumer with auto-commit may commit its positions during its next call, if the
+    /// group would accept that.
     pub(crate) fn expect_automatic(&mut self, member: &Member) {
         let now = self.now();
         if member.is_automatic && member.may_commit(self.broker()) {
@@ -21,7 +22,7 @@ impl World {
         }
     }
 
-    /// Has a member commit its positions, or with `commit` something else that `World::commit_back` says.
+    /// Calls `commit` with the positions of the consumer in `slot`, and checks the outcome against the model.
     pub(crate) fn commit(
         &mut self,
         slot: usize,
@@ -29,7 +30,7 @@ impl World {
         commit: impl FnOnce(&mut Consumer, &[(TopicPartition, Offset)]) -> thalweg::Result<()>,
     ) -> Checked {
         let Some(member) = &self.members[slot] else { return Ok(()) };
-        let assignment = member.consumer.assignment(); // between two generations there may be none left
+        let assignment = member.consumer.assignment(); // may be empty during a rebalance
         let positions = member.positions.clone().into_iter();
         let offsets: Vec<_> = positions.filter(|(partition, _)| assignment.contains(partition)).collect();
         self.commit_these(slot, is_awaited, &offsets, commit)
@@ -56,13 +57,16 @@ impl World {
         let (may_commit, is_missing) = (member.may_commit(self.broker()), self.is_missing(&member));
         match commit(&mut member.consumer, offsets) {
             Ok(()) if !may_commit && !offsets.is_empty() => {
-                return Err(format!("{} has committed, and is not in the group", member.number));
+                return Err(format!("consumer {} committed although it is not in the group", member.number));
             }
             Ok(()) => {
                 for (partition, offset) in offsets {
                     let commits = self.commits.get_mut(&(member.group, partition.clone())).unwrap();
                     if !member.is_alone && commits.owner != Some(member.number) {
-                        return Err(format!("{} has committed {partition} of {:?}", member.number, commits.owner));
+                        return Err(format!(
+                            "consumer {} committed {partition}, whose owner is {:?}",
+                            member.number, commits.owner
+                        ));
                     }
                     if !is_awaited && self.trouble.is_some() {
                         commits.may_come(*offset, now);
@@ -84,7 +88,7 @@ impl World {
                         self.commits.get_mut(&(member.group, partition.clone())).unwrap().may_come(*offset, now);
                     }
                 }
-                _ => return Err(format!("a commit of {} failed: {error}", member.number)),
+                _ => return Err(format!("a commit of consumer {} failed: {error}", member.number)),
             },
         }
         self.members[slot] = Some(member);
@@ -105,7 +109,8 @@ impl World {
         Ok(())
     }
 
-    /// After a step. While the disk fails nobody may have recorded that the last member went.
+    /// Updates, after a step, when each group last had members. While the disk is failing, the departure of the last
+    /// member may not have been recorded.
     pub(crate) fn note_members(&mut self) {
         let now = self.now();
         let moment = if self.trouble.is_some() { Moment::until(now) } else { Moment::at(now) };
@@ -119,7 +124,8 @@ impl World {
         }
     }
 
-    /// When the process ends: what it has recorded of the members may be from before they came, or be lost.
+    /// Updates when each group last had members, after the process has stopped. The stored membership may predate the
+    /// members, or be lost.
     pub(crate) fn forget_members(&mut self, may_have_lost: bool) {
         let now = self.now();
         for (had_members, last) in &mut self.had_members {
@@ -130,7 +136,8 @@ impl World {
         }
     }
 
-    /// What was committed after the last member had left counts from then on.
+    /// Runs offset expiry in the broker and in the model. An offset that was committed after the last member left ages
+    /// from its commit.
     pub(crate) fn expire_offsets(&mut self) -> Checked {
         let now = self.now();
         for (group, name) in GROUPS.iter().enumerate() {
@@ -141,7 +148,7 @@ impl World {
             for ((_, partition), commits) in self.commits.iter_mut().filter(|((other, _), _)| *other == group) {
                 let is_over = match state {
                     GroupState::Empty => commits.made.is_over(self.had_members[group].1, now),
-                    // Somebody may subscribe to the topic and have none of its partitions.
+                    // A member may subscribe to the topic without owning any of its partitions.
                     GroupState::Stable | GroupState::Assigning | GroupState::Reconciling
                         if !in_use.contains(&topic_of(partition)) =>
                     {
@@ -153,13 +160,13 @@ impl World {
             }
         }
         match Background::of(self.broker()).expire_offsets() {
-            Err(error) if !self.is_trouble(error.kind()) => Err(format!("offsets cannot be forgotten: {error}")),
+            Err(error) if !self.is_trouble(error.kind()) => Err(format!("offset expiry failed: {error}")),
             _ => Ok(()),
         }
     }
 }
 
-/// Why a commit failed, also if nobody has waited for it.
+/// Returns the underlying error kind of a failed commit, unwrapping the `RetriableCommitFailed` of an async commit.
 fn cause(error: &Error) -> &ErrorKind {
     let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<Error>());
     match error.kind() {

@@ -1,4 +1,4 @@
-//! How everything is once nothing is left to do.
+//! The check that all groups converge once the faults stop.
 
 use thalweg::GroupState;
 
@@ -7,12 +7,12 @@ use crate::model::{GROUPS, name, topic_of};
 use crate::step::End;
 use crate::world::{Checked, MEMBERS, World};
 
-/// Seconds within which everything is in order again: a session, a rebalance that waits for somebody who does not come, and
-/// some for the polls in between.
+/// The seconds within which the groups must converge: one session timeout, one rebalance that waits for an absent
+/// member, and a margin for the polls in between.
 const SECONDS_TO_SETTLE: usize = 60;
 
 impl World {
-    /// Everybody polls, and time passes, until all is as it should be.
+    /// Clears all faults, then polls all consumers and advances time until the groups have converged.
     pub(crate) fn settle(&mut self) -> Checked {
         self.make_room();
         if self.trouble.is_some() {
@@ -34,10 +34,11 @@ impl World {
             }
             self.pass(1);
         }
-        missing.map_err(|missing| format!("after {SECONDS_TO_SETTLE} seconds {missing}"))
+        missing.map_err(|missing| format!("no convergence after {SECONDS_TO_SETTLE} seconds: {missing}"))
     }
 
-    /// Everybody commits. Inside: who could not, which is wrong in the end only.
+    /// Commits with every consumer. The outer error is a violation. The inner error is a member's failed commit, which
+    /// is a violation only if it persists.
     fn commit_all(&mut self) -> Result<Checked, String> {
         let mut all = Ok(());
         for slot in 0..MEMBERS {
@@ -45,7 +46,7 @@ impl World {
             self.commit(slot, true, |consumer, _| {
                 let committed = consumer.commit_sync();
                 if has_to {
-                    all = all.clone().and(committed.clone().map_err(|error| format!("a commit fails: {error}")));
+                    all = all.clone().and(committed.clone().map_err(|error| format!("a commit failed: {error}")));
                 }
                 committed
             })?;
@@ -53,7 +54,7 @@ impl World {
         Ok(all)
     }
 
-    /// Each partition that somebody subscribes to has one owner, who has read it.
+    /// Checks that each subscribed partition has exactly one owner, which has read it to the end.
     fn check_order(&self) -> Checked {
         for member in self.members.iter().flatten() {
             if member.is_alone {
@@ -62,7 +63,7 @@ impl World {
             }
             let group = self.broker().group(GROUPS[member.group]).map_err(|error| error.to_string())?;
             if group.listing.state != GroupState::Stable || !member.is_in(self.broker()) {
-                return Err(format!("{} is not in a stable group: {group:?}", member.number));
+                return Err(format!("consumer {} is not in a stable group: {group:?}", member.number));
             }
             for topic in &member.topics {
                 for (number, end) in self.topics[*topic].ends.iter().enumerate() {
@@ -73,7 +74,9 @@ impl World {
                     let is_read = |owner: &Member| owner.positions.get(&partition) == Some(end);
                     if owners.len() != 1 || !is_read(owners[0]) {
                         let owners: Vec<_> = owners.iter().map(|owner| (owner.number, &owner.positions)).collect();
-                        return Err(format!("{partition} up to {end} is read by {owners:?} in {group:?}"));
+                        return Err(format!(
+                            "{partition} must have one owner at offset {end}, but has {owners:?} in {group:?}"
+                        ));
                     }
                 }
             }
@@ -81,13 +84,16 @@ impl World {
         Ok(())
     }
 
-    /// Who has chosen its partitions has read all that are there.
+    /// Checks that a consumer with manual assignment has read all its existing partitions to the end.
     fn check_alone(&self, member: &Member) -> Checked {
         for partition in member.consumer.assignment() {
             let end = self.topics[topic_of(&partition)].ends.get(partition.partition() as usize);
             let position = member.positions.get(&partition);
             if end.is_some() && position != end {
-                return Err(format!("{partition} up to {end:?} is read up to {position:?} by {}", member.number));
+                return Err(format!(
+                    "{partition} ends at {end:?}, but was read only up to {position:?} by consumer {}",
+                    member.number
+                ));
             }
         }
         Ok(())

@@ -1,15 +1,15 @@
-//! Whole groups in one process, to which everything happens in random order: members come, stall, lose their heartbeats,
-//! leave and come back, topics change, the disk fails, the process is killed, power is cut. What has to hold after each step
-//! is in [`world`].
+//! A randomized test of whole groups in one process. Members join, stall, lose their heartbeats, leave and return,
+//! topics change, the disk fails, the process is killed, and power is lost. [`world`] lists the invariants that are
+//! checked after each step.
 //!
-//! | variable | default | |
+//! | variable | default | meaning |
 //! |---|---|---|
-//! | `THALWEG_GROUP_STORM_STEPS` | 6000 | steps of all storms together |
-//! | `THALWEG_GROUP_STORM_SEED` | 1 | the first storm; a failure names the one that failed |
+//! | `THALWEG_GROUP_STORM_STEPS` | 6000 | the total number of steps of all storms |
+//! | `THALWEG_GROUP_STORM_SEED` | 1 | the seed of the first storm; a failure prints its own seed |
 //!
-//! A failure is told with the shortest list of steps that was found to show it.
+//! A failure is reported with the shortest reproducing list of steps that shrinking found.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "a test should panic at the first unexpected error")]
 
 mod commits;
 mod convergence;
@@ -28,17 +28,17 @@ use random::Random;
 use step::{Sort, Step};
 use world::World;
 
-/// Steps of one storm. It ends with everybody polling until nothing is left to do.
+/// The number of steps in one storm. In the last step, all consumers poll until the groups have converged.
 const STEPS_OF_ONE: usize = 80;
 
-/// Runs that may be spent on making a failure smaller.
+/// The maximum number of runs for shrinking a failure.
 const ATTEMPTS: usize = 1500;
 
 fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
-/// Does these steps in a new directory, and says what was wrong first.
+/// Runs `steps` in a new directory, and returns the first violation.
 fn run(steps: &[Step]) -> Result<(), String> {
     let storm = || {
         let mut world = World::new();
@@ -46,10 +46,10 @@ fn run(steps: &[Step]) -> Result<(), String> {
             world.take(*step).map_err(|wrong| format!("step {number}, {step:?}: {wrong}"))
         })
     };
-    catch_unwind(AssertUnwindSafe(storm)).unwrap_or_else(|_| Err("it panicked".to_owned()))
+    catch_unwind(AssertUnwindSafe(storm)).unwrap_or_else(|_| Err("the storm panicked".to_owned()))
 }
 
-/// The same failure with fewer steps, or another one.
+/// Removes steps for as long as the run still fails, possibly with a different violation.
 fn shrink(mut steps: Vec<Step>) -> Vec<Step> {
     let (mut attempts, mut len) = (0, steps.len() / 2);
     while 0 < len {
@@ -66,7 +66,7 @@ fn shrink(mut steps: Vec<Step>) -> Vec<Step> {
 }
 
 #[test]
-fn groups_keep_their_promises_whatever_happens() {
+fn group_invariants_hold_under_random_steps_and_faults() {
     let (seed, steps) = (variable("THALWEG_GROUP_STORM_SEED", 1), variable("THALWEG_GROUP_STORM_STEPS", 6_000));
     println!("THALWEG_GROUP_STORM_SEED={seed}");
     for seed in seed..seed + steps.div_ceil(STEPS_OF_ONE as u64) {
@@ -82,9 +82,9 @@ fn groups_keep_their_promises_whatever_happens() {
     }
 }
 
-/// Negative control: the checks see a commit that no member has made, and records that nobody was given.
+/// Negative control: the checks must detect a commit and a seek that bypass the model.
 #[test]
-fn what_is_wrong_is_found() {
+fn checks_detect_unmodelled_commit_and_seek() {
     let begin = [Step::Join(0, Sort::default()), Step::Send(0, 5), Step::Settle, Step::Send(0, 5)];
     run(&begin).unwrap();
     for (wrong, expected) in [(Step::CommitUntold(0), "committed"), (Step::SeekUntold(0), "is at")] {

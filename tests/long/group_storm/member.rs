@@ -1,4 +1,4 @@
-//! A consumer, and what is known of it.
+//! A consumer in the storm, with the model's view of it.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,12 +15,12 @@ const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Writes down which partitions a consumer was given.
+/// A rebalance listener that collects the partitions assigned to a consumer.
 #[derive(Clone, Default)]
 pub(crate) struct Given(Arc<Mutex<Vec<TopicPartition>>>);
 
 impl Given {
-    /// Since this was asked last.
+    /// Returns the partitions that were assigned since the last call.
     pub(crate) fn take(&self) -> Vec<TopicPartition> {
         std::mem::take(&mut self.0.lock().unwrap())
     }
@@ -35,25 +35,25 @@ impl RebalanceListener for Given {
 
 pub(crate) struct Member {
     pub(crate) consumer: Consumer,
-    /// Different for each consumer that there ever was.
+    /// A number that is unique among all consumers of the storm.
     pub(crate) number: usize,
     pub(crate) group: usize,
-    /// Whether it has chosen its partitions by itself, and is no member of its group.
+    /// Whether the consumer uses manual assignment, and so is not a member of its group.
     pub(crate) is_alone: bool,
     pub(crate) is_automatic: bool,
-    /// Which topics it has subscribed to.
+    /// The indexes of the topics that the consumer subscribes to.
     pub(crate) topics: Vec<usize>,
     pub(crate) given: Given,
-    /// Where it reads on, as far as anybody knows.
+    /// The consumer's position in each partition, where the model knows it.
     pub(crate) positions: Positions,
-    /// Whether topics have come or gone since it polled last.
+    /// Whether topics or partitions were created or deleted since the consumer's last poll.
     pub(crate) is_outdated: bool,
-    /// What was wrong with the disk since then: an answer may tell it late.
+    /// A disk fault that occurred since the consumer's last poll. A response may report it late.
     pub(crate) trouble: Option<Trouble>,
 }
 
 impl Member {
-    /// A new consumer that has subscribed.
+    /// Creates a consumer and subscribes it.
     pub(crate) fn new(broker: &Broker, number: usize, sort: Sort) -> Self {
         let mut config = ConsumerConfig::new()
             .group_id(GROUPS[sort.group])
@@ -90,7 +90,7 @@ impl Member {
         member
     }
 
-    /// Whether its group has it for a member.
+    /// Returns whether the broker lists this consumer as a member of its group.
     pub(crate) fn is_in(&self, broker: &Broker) -> bool {
         let client_id = client_id(self.number);
         broker
@@ -98,7 +98,8 @@ impl Member {
             .is_ok_and(|group| group.members.iter().any(|member| member.client_id == client_id))
     }
 
-    /// Whether its group has to accept what it commits: without partitions from the group only while that has no members.
+    /// Returns whether the group must accept this consumer's commits. With manual assignment, that holds only while the
+    /// group is empty.
     pub(crate) fn may_commit(&self, broker: &Broker) -> bool {
         if self.is_alone {
             broker.group(GROUPS[self.group]).map_or(true, |group| group.members.is_empty())
@@ -107,7 +108,7 @@ impl Member {
         }
     }
 
-    /// As [`Step::Subscribe`](crate::step::Step::Subscribe) says.
+    /// Subscribes to the topics that `topics` selects, as in [`Step::Subscribe`](crate::step::Step::Subscribe).
     pub(crate) fn subscribe(&mut self, topics: usize) {
         self.is_alone = false;
         self.topics = which(topics);
@@ -117,7 +118,7 @@ impl Member {
             _ => consumer.subscribe_with(&names, given),
         };
         if subscribe(&mut self.consumer, self.given.clone()).is_err() {
-            // From names to a pattern or back.
+            // Switching between topic names and a pattern requires unsubscribing first.
             self.consumer.unsubscribe().unwrap();
             self.positions.clear();
             subscribe(&mut self.consumer, self.given.clone()).unwrap();
@@ -135,12 +136,12 @@ fn strategies(sort: Sort) -> Vec<AssignmentStrategy> {
     }
 }
 
-/// The topics that [`Step::Subscribe`](crate::step::Step::Subscribe) means.
+/// Returns the topic indexes for a selector of [`Step::Subscribe`](crate::step::Step::Subscribe).
 pub(crate) fn which(topics: usize) -> Vec<usize> {
     if topics < 2 { vec![topics] } else { vec![0, 1] }
 }
 
-/// Sorts as the numbers do, as member ids then do.
+/// Returns a zero-padded client id, so that member ids sort in the order of the consumers' numbers.
 fn client_id(number: usize) -> String {
     format!("{number:04}")
 }

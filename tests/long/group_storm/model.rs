@@ -1,32 +1,32 @@
-//! What the storm knows of groups and topics, without asking them.
+//! The model of groups and topics that the storm compares the broker with.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thalweg::{ErrorKind, Offset, Timestamp, TopicPartition};
 
-/// Members of the last one speak the newer protocol (KIP-848).
+/// The group ids. The last group uses the consumer protocol (KIP-848).
 pub(crate) const GROUPS: [&str; 3] = ["eager", "cooperative", "modern"];
 pub(crate) const MODERN: usize = 2;
 pub(crate) const TOPICS: [&str; 2] = ["t0", "t1"];
 
-/// Partitions that a topic can have.
+/// The maximum number of partitions of a topic.
 pub(crate) const PARTITIONS_MAX: usize = 4;
 
-/// How long committed offsets are kept that nobody uses.
+/// The retention time of unused committed offsets.
 pub(crate) const RETENTION: Duration = Duration::from_secs(60);
 
-/// Where partitions are read on.
+/// The next offset to read in each partition.
 pub(crate) type Positions = BTreeMap<TopicPartition, Offset>;
 
-/// A topic that is there, or can be.
+/// The model of one topic name, which may or may not exist at the moment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Topic {
-    /// How often it was created.
+    /// The number of times that the topic has been created.
     pub(crate) life: usize,
-    /// The end of each partition; none while there is no such topic.
+    /// The log end offset of each partition. Empty while the topic does not exist.
     pub(crate) ends: Vec<Offset>,
-    /// In which of its lives the topic had each partition last.
+    /// For each partition number, the last incarnation of the topic that had it.
     pub(crate) lives: [usize; PARTITIONS_MAX],
 }
 
@@ -36,27 +36,28 @@ impl Topic {
         self.ends.push(0);
     }
 
-    /// The names of its partitions.
+    /// Returns the topic's partitions.
     pub(crate) fn partitions(&self, topic: usize) -> Vec<TopicPartition> {
         (0..self.ends.len()).map(|number| name(topic, number)).collect()
     }
 }
 
-/// What a group may have committed for a partition: `None` is nothing.
+/// The offsets that a group may have committed for one partition. `None` means no committed offset.
 #[derive(Clone, Debug)]
 pub(crate) struct Commits {
-    /// In the order of the log. What the group says is one of them, and never one before what it said last.
+    /// The candidate writes, in log order. The broker must report one of them, and never an earlier one than it
+    /// reported last.
     writes: Vec<Write>,
-    /// When the last one was made.
+    /// The time of the last commit.
     pub(crate) made: Moment,
-    /// The consumer that was given the partition last.
+    /// The number of the consumer that was last assigned the partition.
     pub(crate) owner: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Write {
     offset: Option<Offset>,
-    /// Whether it was made for certain. Automatic commits come when they want.
+    /// Whether the write is known to have happened. The timing of automatic commits is not known.
     is_sure: bool,
 }
 
@@ -67,13 +68,13 @@ impl Default for Commits {
 }
 
 impl Commits {
-    /// An automatic commit may come, and may be of this.
+    /// Adds a commit of `offset` that may or may not happen, such as an automatic one.
     pub(crate) fn may_come(&mut self, offset: Offset, now: Timestamp) {
         self.made.latest = now;
         self.push(Write { offset: Some(offset), is_sure: false });
     }
 
-    /// This is in the log, and counts sooner or later.
+    /// Adds a commit of `offset` that is in the log and takes effect eventually.
     pub(crate) fn came(&mut self, offset: Offset, now: Timestamp) {
         self.made = Moment::at(now);
         self.push(Write { offset: Some(offset), is_sure: true });
@@ -85,18 +86,18 @@ impl Commits {
         }
     }
 
-    /// What is in the log counts now.
+    /// Discards the candidates before the last certain write, which has now taken effect.
     pub(crate) fn settle(&mut self) {
         let last = self.writes.iter().rposition(|write| write.is_sure).unwrap_or(0);
         self.writes.drain(..last);
     }
 
-    /// What is in the log and does not count yet may never do.
+    /// Marks the writes that have not taken effect as uncertain, because a fault may lose them.
     pub(crate) fn doubt(&mut self) {
         self.writes.iter_mut().skip(1).for_each(|write| write.is_sure = false);
     }
 
-    /// Forgotten for want of use; `None`: nobody can say whether it is.
+    /// Applies offset expiry. `None` means that the model cannot tell whether the offset has expired.
     pub(crate) fn expire(&mut self, is_over: Option<bool>) {
         match is_over {
             Some(false) => {}
@@ -105,20 +106,22 @@ impl Commits {
         }
     }
 
-    /// The topic is gone.
+    /// Clears the commits after the topic was deleted.
     pub(crate) fn forget(&mut self) {
         *self = Commits { owner: self.owner, ..Commits::default() };
     }
 
-    /// Whether a new owner may begin here.
+    /// Returns whether a new owner of the partition may start at `offset`.
     pub(crate) fn may_begin_at(&self, offset: Offset) -> bool {
         self.writes.iter().any(|write| write.offset.unwrap_or(0) == offset)
     }
 
-    /// Takes note of what the group says. With `is_settled` nothing else is in the log.
+    /// Checks the committed offset that the broker reports, and discards earlier candidates. With `is_durable`, later
+    /// ones are discarded too.
     pub(crate) fn said(&mut self, offset: Option<Offset>, is_settled: bool) -> Result<(), String> {
         let found = self.writes.iter().position(|write| write.offset == offset);
-        let found = found.ok_or_else(|| format!("{offset:?} is committed, and not one of {:?}", self.writes))?;
+        let found =
+            found.ok_or_else(|| format!("{offset:?} is committed, but the model allows only {:?}", self.writes))?;
         self.writes.drain(..found);
         if is_settled {
             self.writes = vec![Write { offset, is_sure: true }];
@@ -127,17 +130,17 @@ impl Commits {
     }
 }
 
-/// What is wrong with the disk.
+/// The kind of disk fault that is active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Trouble {
-    /// Somebody has to make room, and everything goes on.
+    /// The disk is full. The broker recovers once space is freed.
     Full,
-    /// What is really stored the next process finds out.
+    /// Operations fail. Only the next process finds out what was really stored.
     Broken,
 }
 
 impl Trouble {
-    /// Whether an error is what somebody has to be told then.
+    /// Returns whether this fault is a legitimate cause of `error`.
     pub(crate) fn explains(self, error: &ErrorKind) -> bool {
         match error {
             ErrorKind::StorageFull => true,
@@ -147,12 +150,12 @@ impl Trouble {
     }
 }
 
-/// When something happened last.
+/// The interval in which an event last happened.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Moment {
-    /// Not before this.
+    /// The earliest possible time.
     earliest: Timestamp,
-    /// Not after this.
+    /// The latest possible time.
     latest: Timestamp,
 }
 
@@ -165,7 +168,7 @@ impl Moment {
         Moment { earliest: 0, latest: now }
     }
 
-    /// Whether both are longer ago than [`RETENTION`]; `None`: nobody can say.
+    /// Returns whether both events are older than [`RETENTION`], or `None` if the intervals leave that open.
     pub(crate) fn is_over(self, other: Moment, now: Timestamp) -> Option<bool> {
         let since = now - RETENTION.as_millis() as Timestamp;
         match (self.earliest.max(other.earliest), self.latest.max(other.latest)) {
@@ -184,7 +187,7 @@ pub(crate) fn topic_of(partition: &TopicPartition) -> usize {
     TOPICS.iter().position(|topic| *topic == partition.topic()).unwrap()
 }
 
-/// What the record at an offset has in it.
+/// Returns the expected value of the record at `offset`, in the given incarnation of its topic.
 pub(crate) fn value(life: usize, partition: &TopicPartition, offset: Offset) -> String {
     format!("{life} {partition} {offset}")
 }

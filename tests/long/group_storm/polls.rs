@@ -1,4 +1,4 @@
-//! What polls return, and where consumers are then.
+//! The storm's poll step, and its checks of the returned records and the consumer's positions.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ impl World {
         let read = match polled {
             Ok(records) => self.check_records(&member, &records)?,
             Err(error) => match error.kind() {
-                ErrorKind::FencedInstanceId { .. } => return Ok(()), // somebody has taken its place
-                ErrorKind::UnreleasedInstanceId { .. } if member.group == MODERN => return Ok(()), // somebody keeps its place
+                ErrorKind::FencedInstanceId { .. } => return Ok(()), // another consumer took over its instance id
+                ErrorKind::UnreleasedInstanceId { .. } if member.group == MODERN => return Ok(()), // another member still holds its instance id
                 ErrorKind::UnknownTopicOrPartition { .. } if member.is_alone && self.is_missing(&member) => {
                     Positions::new()
                 }
@@ -37,14 +37,14 @@ impl World {
         Ok(())
     }
 
-    /// Whether something that a consumer reads is not there, or was not.
+    /// Returns whether a partition of the consumer is missing, or may have been missing since its last poll.
     pub(crate) fn is_missing(&self, member: &Member) -> bool {
         let is_missing =
             |partition: &TopicPartition| self.topics[topic_of(partition)].ends.len() <= partition.partition() as usize;
         member.is_outdated || member.consumer.assignment().iter().any(is_missing)
     }
 
-    /// Where the records of each partition end that a poll has returned.
+    /// Checks the values and the order of polled records. Returns the offset after the last record of each partition.
     fn check_records(&self, member: &Member, records: &ConsumerRecords) -> Result<Positions, String> {
         let mut read = Positions::new();
         for record in records.iter() {
@@ -56,20 +56,20 @@ impl World {
             let mut lives = if is_there { last..=last } else { 1..=last }; // fetched before the topic was deleted
             let is_right = |life| record.value() == Some(value(life, partition, record.offset()).as_bytes());
             if !lives.any(is_right) {
-                return Err(format!("{partition} has another record at {}", record.offset()));
+                return Err(format!("{partition} has an unexpected value at offset {}", record.offset()));
             }
             match read.get(partition) {
                 None if !is_there => {}
                 None => self.check_begin(member, partition, record.offset())?,
                 Some(next) if *next == record.offset() => {}
-                Some(next) => return Err(format!("{} follows {next} in {partition}", record.offset())),
+                Some(next) => return Err(format!("got offset {} instead of {next} in {partition}", record.offset())),
             }
             read.insert(partition.clone(), record.offset() + 1);
         }
         Ok(read)
     }
 
-    /// Where a consumer is that has just polled.
+    /// Checks the positions of a consumer that has just polled, and returns them.
     fn check_positions(&self, member: &Member, read: &Positions) -> Result<Positions, String> {
         let mut positions = Positions::new();
         for partition in member.consumer.assignment() {
@@ -86,7 +86,7 @@ impl World {
         Ok(positions)
     }
 
-    /// A consumer reads on where it was, or where its group is.
+    /// Checks that a consumer resumes at its previous position or at its group's committed offset.
     fn check_begin(&self, member: &Member, partition: &TopicPartition, offset: Offset) -> Checked {
         let commits = &self.commits[&(member.group, partition.clone())];
         if member.positions.get(partition) == Some(&offset) || commits.may_begin_at(offset) {

@@ -1,4 +1,4 @@
-//! The process and its disk: what goes wrong with them, and that another process goes on.
+//! The storm's faults: disk errors, a full disk, and stopping and restarting the process.
 
 use std::thread;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::step::{Call, End};
 use crate::world::{Checked, MEMBERS, World};
 
 impl World {
-    /// The disk fails after so many operations.
+    /// Makes the disk fail after `after` operations: once, or with `is_lasting` permanently.
     pub(crate) fn break_disk(&mut self, after: usize, is_lasting: bool) {
         let fault = Fault::any().after(after);
         self.disk.fail(if is_lasting { fault.for_ever() } else { fault });
@@ -36,13 +36,13 @@ impl World {
         self.members.iter_mut().flatten().for_each(|member| member.trouble = member.trouble.max(was_full));
     }
 
-    /// Whether an error is what somebody has to be told while the disk fails.
+    /// Returns whether the active disk fault is a legitimate cause of `error`.
     pub(crate) fn is_trouble(&self, error: &ErrorKind) -> bool {
         self.trouble.is_some_and(|trouble| trouble.explains(error))
     }
 
-    /// Ends the process while a consumer does something, and begins another one. If it does that without a write, or with
-    /// `is_syncing` without a sync, the end comes behind it.
+    /// Stops the process at the first write of a consumer's call, or with `is_syncing` at its first sync, and then
+    /// restarts it. If the call has no such operation, the process stops after it.
     pub(crate) fn end_within(&mut self, slot: usize, call: Call, is_syncing: bool, end: End) -> Checked {
         self.begin_trouble(Trouble::Broken);
         let disk = self.disk.clone();
@@ -63,7 +63,7 @@ impl World {
         Ok(())
     }
 
-    /// Ends the process, and begins another one.
+    /// Stops the process in the given way, and reopens the broker.
     pub(crate) fn end(&mut self, end: End) {
         if end != End::Close {
             self.disk.kill();
@@ -88,7 +88,7 @@ impl World {
         self.broker = Some(open(&self.disk, &self.dir));
     }
 
-    /// Goes on with what a power cut has left, on another disk.
+    /// Continues on a new disk that holds what survived the power cut.
     fn cut_power(&mut self, cut: &Cut) {
         let (disk, dir) = (SimulatedDisk::new(), new_dir());
         assert!(self.disk.cut(cut).write(self.dir.path(), dir.path()).unwrap());
@@ -97,7 +97,7 @@ impl World {
         (self.disk, self.dir) = (disk, dir);
     }
 
-    /// Time passes.
+    /// Advances the clock and runs the broker's timers.
     pub(crate) fn pass(&self, seconds: u32) {
         self.disk.clock().advance(Duration::from_secs(seconds.into()));
         Background::of(self.broker()).run_timers();

@@ -1,4 +1,4 @@
-//! Choices that a seed repeats.
+//! A seeded random number generator, so that storms are reproducible.
 
 /// SplitMix64.
 pub(crate) struct Random(pub(crate) u64);
@@ -11,7 +11,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `end`.
+    /// Returns a random number below `end`.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         (self.next() % end.max(1) as u64) as usize
     }

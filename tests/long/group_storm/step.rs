@@ -1,4 +1,4 @@
-//! What can happen to groups.
+//! The steps of a storm, and their random generation.
 
 use thalweg::simulation::Survival;
 
@@ -6,34 +6,35 @@ use crate::model::{GROUPS, TOPICS};
 use crate::random::Random;
 use crate::world::MEMBERS;
 
-/// Numbers that mean a step, each as likely as the others.
+/// The number of equally likely values from which a step is drawn.
 const NUMBERS: usize = 110;
 
-/// What can happen. The first number is that of a consumer or a topic; nothing happens if it is not there.
+/// One step of a storm. The first number is a consumer slot or a topic index. The step does nothing if that consumer or
+/// topic does not exist.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
-    /// A new consumer, if there is none in this place.
+    /// Creates a consumer if the slot is empty.
     Join(usize, Sort),
     Poll(usize),
     Commit(usize),
     CommitAsync(usize),
-    /// Commits half of a position.
+    /// Commits half of the consumer's position in one partition.
     CommitBack(usize),
-    /// Seeks to half of a position.
+    /// Seeks to half of the consumer's position in one partition.
     SeekBack(usize),
     Pause(usize),
     Resume(usize),
-    /// Subscribes to the first topic (0), the second (1), both (2), or all that match (3).
+    /// Subscribes to the first topic (0), the second (1), both (2), or a pattern that matches both (3).
     Subscribe(usize, usize),
-    /// Leaves the group, and has all partitions of such topics by its own choice from then on.
+    /// Leaves the group, and manually assigns all partitions of the topics selected as in `Subscribe`.
     Assign(usize, usize),
     Unsubscribe(usize),
     StopHeartbeats(usize),
     Close(usize),
     Drop(usize),
-    /// Closes and leaves the group in any case.
+    /// Closes the consumer and leaves the group, even as a static member.
     Leave(usize),
-    /// Closes and stays in the group.
+    /// Closes the consumer without leaving the group.
     Abandon(usize),
     Send(usize, usize),
     AddPartition(usize),
@@ -41,31 +42,31 @@ pub(crate) enum Step {
     DeleteTopic(usize),
     Pass(u32),
     Flush,
-    /// Committed offsets go that were not used for [`RETENTION`](crate::model::RETENTION).
+    /// Expires the committed offsets that have been unused for [`RETENTION`](crate::model::RETENTION).
     Expire,
-    /// The disk fails after so many operations: once, or with `true` from then on. Until the next end of the process.
+    /// Makes the disk fail after this many operations: once, or with `true` until the next restart.
     Break(usize, bool),
-    /// The disk is full.
+    /// Fills the disk.
     Fill,
     MakeRoom,
     End(End),
-    /// The process ends while a consumer polls or commits: when that first writes, or with `true` syncs.
+    /// Restarts the process during a consumer's poll or commit: at its first write, or with `true` at its first sync.
     EndWithin(usize, Call, bool, End),
-    /// Everybody polls until all is in order.
+    /// Polls all consumers until the groups have converged.
     Settle,
-    /// Wrong on purpose: a commit that nobody is told of.
+    /// Negative control: a commit that bypasses the model.
     CommitUntold(usize),
-    /// Wrong on purpose: a seek that nobody is told of.
+    /// Negative control: a seek that bypasses the model.
     SeekUntold(usize),
 }
 
-/// How a process ends.
+/// How the process stops before a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// In order.
+    /// A clean shutdown.
     Close,
     Kill,
-    /// With the machine. What survives of what was not synced, and a seed for that.
+    /// A power loss, with the rule for which unsynced data survives, and a seed for it.
     CutPower(Survival, u64),
 }
 
@@ -76,24 +77,24 @@ impl End {
     }
 }
 
-/// What a consumer does.
+/// The consumer call during which the process stops.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Call {
     Poll,
     Commit,
 }
 
-/// Which sort of consumer.
+/// The configuration of a consumer in the storm.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sort {
     pub(crate) group: usize,
-    /// One of those that get on with the rest of the group.
+    /// Selects one of the assignment strategies that are compatible with the rest of the group.
     pub(crate) strategy: usize,
     pub(crate) is_automatic: bool,
-    /// Gets two records at a time.
+    /// Whether a poll returns at most two records.
     pub(crate) is_slow: bool,
     pub(crate) instance: Option<usize>,
-    /// As in [`Step::Subscribe`].
+    /// The topic selector, as in [`Step::Subscribe`].
     pub(crate) topics: usize,
 }
 
@@ -111,7 +112,8 @@ impl Sort {
 }
 
 impl Step {
-    /// `left_out` has a bit for each of the numbers that mean something: storms differ in what is rare.
+    /// Draws a random step. Each set bit of `disabled_steps` disables one of the values, so that storms differ in which
+    /// steps are rare.
     pub(crate) fn any(random: &mut Random, left_out: u128) -> Self {
         let (member, topic) = (random.below(MEMBERS), random.below(TOPICS.len()));
         let mut number = random.below(NUMBERS);

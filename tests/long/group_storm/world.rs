@@ -1,15 +1,14 @@
-//! Three groups, two topics, and what has to hold of them.
+//! The state of a storm, with three groups and two topics, and its invariants.
 //!
-//! - A commit succeeds for members only, and for each partition only for the one that was given it last; without members also
-//!   for consumers that have chosen their partitions.
-//! - What a group says it has committed is what was acknowledged last, or something newer that was on its way; also after
-//!   the disk has failed, the process was killed or power was cut. Of a deleted topic, and after a long time without use, it is
-//!   nothing.
-//! - Nothing fails but what has to, and nobody is told that something succeeded which a failing disk has undone.
-//! - Who is given a partition begins where the group has committed, and then gets every record in order. Nothing is
-//!   committed but such positions: so no record is passed over that nobody got.
-//! - Once everybody polls and time passes, each partition that somebody subscribes to has one owner, who gets all its
-//!   records and can commit them.
+//! - A commit succeeds only for a member, and for each partition only for the member that was assigned it last. While a
+//!   group is empty, consumers with manual assignment can commit too.
+//! - A group's committed offset is the last acknowledged one, or a newer one that was in flight. This also holds after
+//!   a disk failure, a kill or a power loss. There is no offset after the topic is deleted or the offset expires.
+//! - A call fails only for a legitimate reason, and no call reports a success that a failing disk has undone.
+//! - A new owner of a partition starts at the committed offset, and then gets every record in order. Only such
+//!   positions are committed, so no undelivered record is skipped.
+//! - Once all consumers poll and time passes, each subscribed partition has one owner, which gets all its records and
+//!   can commit them.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +23,7 @@ use crate::model::{Commits, GROUPS, Moment, PARTITIONS_MAX, TOPICS, Topic, Troub
 use crate::process::{new_dir, open};
 use crate::step::{Sort, Step};
 
-/// Consumers at a time.
+/// The maximum number of simultaneous consumers.
 pub(crate) const MEMBERS: usize = 5;
 
 pub(crate) struct World {
@@ -34,10 +33,10 @@ pub(crate) struct World {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) topics: [Topic; TOPICS.len()],
     pub(crate) commits: BTreeMap<(usize, TopicPartition), Commits>,
-    /// Whether a group has members, and when it had some last.
+    /// For each group, whether it has members, and when it last had any.
     pub(crate) had_members: [(bool, Moment); GROUPS.len()],
     pub(crate) trouble: Option<Trouble>,
-    /// Number of consumers so far.
+    /// The number of consumers created so far.
     pub(crate) count: usize,
 }
 
@@ -70,7 +69,7 @@ impl World {
         self.broker.as_ref().unwrap()
     }
 
-    /// Does a step, and looks whether everything is as it has to be.
+    /// Runs one step and checks the invariants.
     pub(crate) fn take(&mut self, step: Step) -> Checked {
         let mut is_settled = false;
         match step {
@@ -167,7 +166,7 @@ impl World {
         let Some(mut member) = self.members[slot].take_if(|_| !partitions.is_empty()) else { return Ok(()) };
         self.expect_automatic(&member);
         if !member.is_alone {
-            member.consumer.unsubscribe().map_err(|error| format!("it cannot leave: {error}"))?;
+            member.consumer.unsubscribe().map_err(|error| format!("unsubscribe failed: {error}"))?;
             member.positions.clear();
             member.is_alone = true;
         }
@@ -193,7 +192,7 @@ impl World {
         });
     }
 
-    /// Has a consumer go, whatever it says to that: it may have been put out long ago.
+    /// Removes a consumer by calling `leave`. Errors are ignored, because the group may have evicted it long ago.
     pub(crate) fn leave(&mut self, slot: usize, leave: impl FnOnce(Consumer) -> thalweg::Result<()>) {
         if let Some(member) = self.members[slot].take() {
             self.expect_automatic(&member);

@@ -1,43 +1,43 @@
-//! What a client of a group knows, and what it makes of answers.
+//! A model of a classic group's client: its state, and how it reacts to responses.
 
 use std::hash::Hash;
 
 use crate::group::event::{Answer, CallId, Refusal};
 
-/// How a client introduces itself.
+/// How a model client joins the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// It gets its id with the answer to its join.
+    /// The client gets its member id in the response to its first join.
     Plain,
-    /// It has to come again with its id.
+    /// The client is issued a member id and must rejoin with it (KIP-394).
     Announced,
-    /// Clients of this kind have one instance id, so that the last to come fences the others.
+    /// A static member. All such clients share one instance id, so the latest to join fences the others.
     Static,
 }
 
-/// What a client knows.
+/// The state of a model client.
 #[derive(Clone, Debug)]
 pub(super) struct Client {
     pub(super) kind: Kind,
     pub(super) member_id: Option<String>,
-    /// That of its last join, -1 before.
+    /// The generation of the client's last successful join, or -1 before the first.
     pub(super) generation: i32,
-    /// The partitions that it believes to have.
+    /// The partitions that the client believes it owns, as a bit set.
     pub(super) owned: u8,
     pub(super) step: Step,
 }
 
-/// How far it has come.
+/// The client's position in the join and sync protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum Step {
-    /// It has to join.
+    /// The client must join.
     Out,
     Joining(CallId),
-    /// The members, if it is the leader.
+    /// The join has succeeded. The list has the member ids if this client is the leader.
     Joined(Vec<String>),
     Syncing(CallId),
     Member,
-    /// Another process has its instance id: it is over.
+    /// Another client took over the instance id. This state is final.
     Fenced,
 }
 
@@ -46,7 +46,7 @@ impl Client {
         Client { kind, member_id: None, generation: -1, owned: 0, step: Step::Out }
     }
 
-    /// Takes the answer to its call.
+    /// Handles the response to the client's waiting request.
     pub(super) fn take(&mut self, answer: Answer) {
         match answer {
             Answer::Joined(Ok(joined)) => {
@@ -62,7 +62,7 @@ impl Client {
         }
     }
 
-    /// Does what a client does when it is refused.
+    /// Reacts to an error as a Kafka client does.
     pub(super) fn hear(&mut self, refusal: &Refusal) {
         self.step = Step::Out;
         self.owned = 0;
@@ -74,7 +74,8 @@ impl Client {
         }
     }
 
-    /// The same for clients with the same future. The leader's list is that of the group, as long as it is of use.
+    /// Returns a key that is equal for clients that will behave identically. The leader's member list is reduced to its
+    /// first entry, because it equals the group's list for as long as it matters.
     pub(super) fn likeness(&self, age: i32) -> impl Ord + Hash {
         let step = match self.step {
             Step::Joining(_) => Step::Joining(CallId(0)),

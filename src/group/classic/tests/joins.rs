@@ -1,4 +1,4 @@
-//! Who may join, and what a generation is made of.
+//! Tests of `JoinGroup`, `SyncGroup` and `LeaveGroup`: admission, leader election and the choice of assignor.
 
 use super::test_group::*;
 use crate::group::classic::ClassicState::{CompletingRebalance, PreparingRebalance, Stable};
@@ -8,7 +8,7 @@ use crate::group::event::{JoinGroup, SyncGroup};
 use crate::sync::Arc;
 
 #[test]
-fn a_second_member_makes_the_first_join_again_and_both_get_a_share() {
+fn second_member_triggers_rebalance_and_both_get_assignments() {
     let mut group = TestGroup::stable(&["a"]);
     let second = group.join(new_member("b"));
     assert_eq!(group.notified, ["a"]);
@@ -25,7 +25,7 @@ fn a_second_member_makes_the_first_join_again_and_both_get_a_share() {
 }
 
 #[test]
-fn a_member_of_an_old_generation_is_refused_everything() {
+fn requests_from_an_old_generation_are_rejected() {
     let mut group = TestGroup::new();
     group.join(JoinGroup { session_timeout: 2 * REBALANCE, ..static_member("i", "z") });
     group.pass(DELAY);
@@ -41,7 +41,7 @@ fn a_member_of_an_old_generation_is_refused_everything() {
 }
 
 #[test]
-fn session_timeouts_have_bounds() {
+fn session_timeout_outside_bounds_is_rejected() {
     let mut group = TestGroup::new();
     let (min, max) = (group.config.session_timeout_min, group.config.session_timeout_max);
     for (session_timeout, expected) in [
@@ -57,12 +57,12 @@ fn session_timeouts_have_bounds() {
 }
 
 #[test]
-fn members_need_an_assignor_in_common_and_are_of_one_kind() {
+fn join_requires_same_protocol_type_and_a_common_assignor() {
     let offering = |names: &[&str]| JoinGroup { protocols: protocols(names), ..new_member("d") };
     let mut group = TestGroup::new();
     for request in [offering(&[]), JoinGroup { protocol_type: String::new(), ..new_member("d") }] {
         let call = group.join(request);
-        assert_eq!(group.outcome(call), "InconsistentGroupProtocol", "not even in an empty group");
+        assert_eq!(group.outcome(call), "InconsistentGroupProtocol", "an empty group must reject it too");
     }
     group.join(JoinGroup { protocols: protocols(&["range", "sticky"]), ..new_member("a") });
     group.join(JoinGroup { protocols: protocols(&["sticky", "mine"]), ..new_member("b") });
@@ -77,9 +77,8 @@ fn members_need_an_assignor_in_common_and_are_of_one_kind() {
     }
 }
 
-/// The protocol that most members prefer, and ties.
 #[test]
-fn the_assignor_that_most_prefer_is_chosen_and_the_leader_decides_ties() {
+fn most_preferred_assignor_wins_and_leader_breaks_ties() {
     for (offers, expected) in [
         (&[&["range", "coop"][..], &["coop", "range"], &["coop"]][..], "coop"),
         (&[&["range", "rr"], &["rr", "range"], &["rr", "range"]], "rr"),
@@ -100,7 +99,7 @@ fn the_assignor_that_most_prefer_is_chosen_and_the_leader_decides_ties() {
 }
 
 #[test]
-fn the_first_member_leads_until_it_does_not_come() {
+fn first_member_stays_leader_until_it_leaves() {
     let mut group = TestGroup::stable(&["b", "a", "c"]);
     let calls = group.join_all(&["b", "a", "c"]);
     assert_eq!(group.joined(calls[1]).leader, "b");
@@ -111,7 +110,7 @@ fn the_first_member_leads_until_it_does_not_come() {
 }
 
 #[test]
-fn a_group_has_no_more_members_than_it_may_have() {
+fn join_beyond_max_size_is_rejected() {
     let mut group = limited(2);
     let calls = ["a", "b", "c"].map(|id| group.join(new_member(id)));
     assert_eq!(calls.map(|call| group.outcome(call)), ["waits", "waits", "GroupMaxSizeReached"]);
@@ -126,7 +125,7 @@ fn a_group_has_no_more_members_than_it_may_have() {
 }
 
 #[test]
-fn a_static_member_comes_back_into_a_full_group() {
+fn static_member_can_rejoin_a_full_group() {
     let mut group = limited(1);
     group.join(static_member("i", "a"));
     group.pass(DELAY);
@@ -136,7 +135,7 @@ fn a_static_member_comes_back_into_a_full_group() {
 }
 
 #[test]
-fn a_group_that_has_become_too_large_keeps_those_who_come_first() {
+fn oversized_group_keeps_the_members_that_rejoin_first() {
     let mut group = TestGroup::stable(&["a", "b", "c"]);
     let config = Arc::new(ClassicConfig { size_max: 2, ..(*group.config).clone() });
     let recorded = group.recorded.clone().unwrap();
@@ -153,7 +152,7 @@ fn limited(size_max: usize) -> TestGroup {
 }
 
 #[test]
-fn who_asks_again_has_given_up_the_call_before() {
+fn repeated_join_or_sync_supersedes_the_waiting_request() {
     let mut group = TestGroup::stable(&["a", "b"]);
     let calls = group.join_all(&["a", "a"]);
     assert_eq!((group.outcome(calls[0]).as_str(), group.outcome(calls[1]).as_str()), ("RebalanceInProgress", "waits"));
@@ -165,7 +164,7 @@ fn who_asks_again_has_given_up_the_call_before() {
 }
 
 #[test]
-fn a_member_that_leaves_is_answered_what_it_still_waits_for() {
+fn leaving_fails_the_members_waiting_requests() {
     let mut group = TestGroup::completing(&["a", "b"]);
     let sync = group.sync_all(&["b"])[0];
     group.leave(&[leaving("b")]);
@@ -176,7 +175,7 @@ fn a_member_that_leaves_is_answered_what_it_still_waits_for() {
 }
 
 #[test]
-fn members_that_leave_together_are_missed_once() {
+fn batch_leave_triggers_a_single_rebalance() {
     let mut group = TestGroup::stable(&["a", "b", "c"]);
     let results = group.leave(&[leaving("a"), leaving("z"), leaving("b"), leaving("a")]);
     let names: Vec<_> = results.iter().map(name).collect();
@@ -187,7 +186,7 @@ fn members_that_leave_together_are_missed_once() {
 }
 
 #[test]
-fn an_announced_member_leaves_without_a_trace() {
+fn pending_member_leaves_without_triggering_a_rebalance() {
     let announced = JoinGroup { requires_known_member_id: true, ..new_member("b") };
     let mut group = TestGroup::new();
     group.join(announced.clone());
@@ -207,7 +206,7 @@ fn an_announced_member_leaves_without_a_trace() {
 }
 
 #[test]
-fn generations_are_never_negative() {
+fn generation_wraps_to_one_after_i32_max() {
     let mut group = TestGroup::stable(&["a"]);
     group.group.generation = i32::MAX;
     let call = group.join_all(&["a"])[0];
@@ -215,7 +214,7 @@ fn generations_are_never_negative() {
 }
 
 #[test]
-fn the_leader_need_not_think_of_everybody() {
+fn member_omitted_by_the_leader_gets_an_empty_assignment() {
     let mut group = TestGroup::completing(&["a", "b"]);
     let follower = group.sync_all(&["b"])[0];
     let assignments = vec![("a".to_owned(), vec![1]), ("z".to_owned(), vec![2])];
@@ -224,7 +223,7 @@ fn the_leader_need_not_think_of_everybody() {
 }
 
 #[test]
-fn a_sync_with_another_protocol_in_mind_is_refused() {
+fn sync_with_mismatched_protocol_is_rejected() {
     let mut group = TestGroup::stable(&["a"]);
     for (protocol_type, protocol, expected) in [
         (Some("consumer"), Some("range"), "ok"),
@@ -240,7 +239,7 @@ fn a_sync_with_another_protocol_in_mind_is_refused() {
 }
 
 #[test]
-fn everybody_who_waits_hears_that_the_group_closes() {
+fn closing_the_group_fails_waiting_requests() {
     let mut group = TestGroup::completing(&["a", "b"]);
     let sync = group.sync_all(&["b"])[0];
     let effects = group.group.close();
@@ -256,7 +255,7 @@ fn everybody_who_waits_hears_that_the_group_closes() {
 }
 
 #[test]
-fn a_member_with_more_topics_than_can_be_recorded_is_refused_alone() {
+fn join_exceeding_subscription_size_limit_fails_only_that_member() {
     let config = ClassicConfig { subscriptions_len_max: 2 * "range".len(), ..(*TestGroup::new().config).clone() };
     let mut group = TestGroup::with_config(config);
     let calls = ["a", "b", "c"].map(|id| group.join(new_member(id)));
@@ -268,8 +267,8 @@ fn a_member_with_more_topics_than_can_be_recorded_is_refused_alone() {
     let call = group.join(new_member("c"));
     assert_eq!((group.outcome(call).as_str(), group.state()), ("SubscriptionsTooLarge", Stable));
     let call = group.join_all(&["a"])[0];
-    assert_eq!(group.outcome(call), "waits", "who is in may join again");
+    assert_eq!(group.outcome(call), "waits", "an existing member must be able to rejoin");
     group.leave(&[leaving("b")]);
     let call = group.join(new_member("c"));
-    assert_eq!(group.outcome(call), "waits", "there is room again");
+    assert_eq!(group.outcome(call), "waits", "the join must fit after a member has left");
 }

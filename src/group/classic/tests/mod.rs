@@ -1,4 +1,5 @@
-//! Tests of the classic group: of its tables, its timers and its records, and of what can come of all that together.
+//! Tests of the classic group: its state tables, timers and records, and an exhaustive model check of all three
+//! together.
 
 mod client;
 mod joins;

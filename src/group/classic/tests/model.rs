@@ -1,25 +1,25 @@
-//! Everything that can happen to a few members, and whether it ends well.
+//! A model checker that explores all interleavings for a few members, and checks safety and convergence.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use super::client::Kind::{self, Announced, Plain, Static};
 use super::world::{Action, Sabotage, World};
 
-/// How many worlds to look at where there are too many for every day.
+/// The environment variable that sets how many states to explore for configurations that are too large to search fully.
 const WORLDS: &str = "THALWEG_GROUP_WORLDS";
 
-/// What was found out, with worlds by their fingerprints.
+/// The explored state graph. States are identified by their fingerprints.
 #[derive(Default)]
 struct Map {
-    /// The world that each was first reached from, by this action, which failed to be recorded or not.
+    /// For each state: the state it was first reached from, the action, and whether that action's log append failed.
     origins: HashMap<u64, (u64, Action, bool)>,
-    /// Where a world goes that is not settled if the clients in this set of bits do what is sensible, and others nothing.
+    /// The successor of each unconverged state if the clients in the bit set make progress and the others do nothing.
     ways: BTreeMap<(u8, u64), u64>,
 }
 
-/// Looks at every world that can come of a new group, the nearest first, until there are more than `limit`: whether each
-/// step keeps the rules, and whether the group settles from there if nothing else goes wrong, whoever is still alive. How
-/// many there are.
+/// Explores the states reachable from a new group, breadth first, until there are more than `limit`. Checks the
+/// invariants at each step, and that from each state the group converges without further faults, for every subset of
+/// live clients. Returns the number of states.
 fn explore(kinds: &[Kind], reopens: usize, limit: usize, sabotage: Option<Sabotage>) -> Result<usize, String> {
     let (first, mut map) = (World::new(kinds, reopens, sabotage), Map::default());
     let start = first.fingerprint();
@@ -49,13 +49,15 @@ fn explore(kinds: &[Kind], reopens: usize, limit: usize, sabotage: Option<Sabota
         }
     }
     match map.circle() {
-        Some((live, place)) => Err(map.story(place, &format!("it never settles with the clients {live:b}"))),
+        Some((live, place)) => {
+            Err(map.story(place, &format!("the group never converges with the live clients {live:b}")))
+        }
         None => Ok(map.origins.len()),
     }
 }
 
 impl Map {
-    /// A world that comes again and again.
+    /// Returns a state on a cycle of unconverged states, with its set of live clients, if there is one.
     fn circle(&self) -> Option<(u8, u64)> {
         let mut settling = HashSet::new();
         for start in self.ways.keys() {
@@ -71,7 +73,7 @@ impl Map {
         None
     }
 
-    /// What has happened until a world was there, and what is wrong with it.
+    /// Formats the actions that lead to the state `world`, followed by `violation`.
     fn story(&self, mut world: u64, wrong: &str) -> String {
         let mut steps = Vec::new();
         while let Some((from, action, is_failing)) = self.origins.get(&world).filter(|(from, ..)| *from != world) {
@@ -86,33 +88,33 @@ impl Map {
 #[track_caller]
 fn all_is_well(kinds: &[Kind], reopens: usize, limit: usize) {
     match explore(kinds, reopens, limit, None) {
-        Ok(worlds) => println!("{worlds} worlds of {kinds:?} and {reopens} restarts"),
+        Ok(worlds) => println!("explored {worlds} states with {kinds:?} and {reopens} restarts"),
         Err(wrong) => panic!("{wrong}"),
     }
 }
 
 #[test]
-fn three_members_keep_the_rules_and_settle_whatever_happens() {
+fn three_members_keep_invariants_and_converge_in_all_interleavings() {
     all_is_well(&[Plain; 3], 0, usize::MAX);
 }
 
 #[test]
-fn members_settle_after_a_restart_of_the_engine_at_any_time() {
+fn members_converge_after_a_restart_at_any_point() {
     all_is_well(&[Plain; 2], 1, usize::MAX);
 }
 
 #[test]
-fn of_two_processes_with_one_instance_id_the_later_one_settles() {
+fn two_clients_with_one_instance_id_converge_on_the_later_one() {
     all_is_well(&[Static; 2], 1, usize::MAX);
 }
 
 #[test]
-fn members_that_were_only_announced_keep_nobody_from_settling() {
+fn pending_members_do_not_prevent_convergence() {
     all_is_well(&[Plain, Announced], 0, usize::MAX);
 }
 
 #[test]
-fn more_members_settle_as_far_as_one_has_time_to_look() {
+fn larger_groups_converge_within_the_search_limit() {
     let limit = std::env::var(WORLDS).map_or(300, |worlds| worlds.parse().unwrap());
     all_is_well(&[Plain, Static, Static], 0, limit);
     all_is_well(&[Plain, Announced], 1, limit);
@@ -120,17 +122,17 @@ fn more_members_settle_as_far_as_one_has_time_to_look() {
     all_is_well(&[Plain; 4], 0, limit);
 }
 
-/// The check is worth something only if it finds what is wrong.
+/// Negative control: the model checker must detect each injected bug.
 #[test]
-fn broken_rules_are_found() {
+fn model_checker_detects_injected_bugs() {
     for (sabotage, kinds, expected) in [
         (Sabotage::OldGenerationsPass, [Static, Plain], "a commit of"),
         (Sabotage::GenerationStays, [Static, Plain], "have the same partition"),
         (Sabotage::LeaversAreNotMissed, [Plain, Plain], "is recorded"),
-        (Sabotage::TimersStandStill, [Plain, Plain], "never settles"),
+        (Sabotage::TimersStandStill, [Plain, Plain], "never converges"),
     ] {
-        let wrong = explore(&kinds, 0, usize::MAX, Some(sabotage)).expect_err("nothing was found");
+        let wrong = explore(&kinds, 0, usize::MAX, Some(sabotage)).expect_err("the injected bug was not detected");
         println!("{sabotage:?}: {wrong}");
-        assert!(wrong.contains(expected), "{sabotage:?} was found by another check: {wrong}");
+        assert!(wrong.contains(expected), "{sabotage:?} was detected by a different check than expected: {wrong}");
     }
 }

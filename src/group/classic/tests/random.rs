@@ -1,4 +1,5 @@
-//! More members than can be looked at one world after another, and requests that no client would send.
+//! Property tests for groups that are too large to search exhaustively, and for requests that no real client would
+//! send.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +15,9 @@ use crate::group::event::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// The checks are those of every step; see [`World`].
+    /// [`World`] checks the invariants after every step.
     #[test]
-    fn many_members_keep_the_rules_and_settle(steps in prop::collection::vec((any::<prop::sample::Index>(), 0..8), 0..150)) {
+    fn many_members_keep_invariants_and_converge(steps in prop::collection::vec((any::<prop::sample::Index>(), 0..8), 0..150)) {
         let mut world = World::new(&[Plain, Plain, Plain, Announced, Announced, Static, Static], 1000, None);
         for (choice, luck) in steps {
             let action = *choice.get(&world.actions());
@@ -26,12 +27,12 @@ proptest! {
         while !world.is_settled(u8::MAX) {
             world.step(world.sensible(u8::MAX), false).map_err(TestCaseError::fail)?;
             steps += 1;
-            prop_assert!(steps < 1000, "it never settles: {world:#?}");
+            prop_assert!(steps < 1000, "the group never converges: {world:#?}");
         }
     }
 
     #[test]
-    fn whatever_is_asked_for_every_call_is_answered_in_the_end(events in prop::collection::vec(event(), 0..100)) {
+    fn arbitrary_requests_all_get_a_response_eventually(events in prop::collection::vec(event(), 0..100)) {
         let mut group = TestGroup::with_config(ClassicConfig { size_max: 4, ..(*TestGroup::new().config).clone() });
         let mut calls = Vec::new();
         for event in events {
@@ -57,7 +58,7 @@ fn fresh_id(group: &TestGroup) -> String {
     (0..).map(|number| format!("m{number}")).find(|id| !is_known(id)).unwrap()
 }
 
-/// What is counted is right, and the assignor is one that everybody knows.
+/// Checks the group's running counts and its timer bound, and that all members support the chosen assignor.
 fn check(group: &TestGroup) -> Result<(), TestCaseError> {
     let members: Vec<_> = group.group.members.iter().collect();
     let joining = members.iter().filter(|member| member.joining.is_some()).count();

@@ -1,4 +1,4 @@
-//! What is recorded, what comes of it after a restart, and what happens if it cannot be.
+//! Tests of the group metadata record: when it is written, how it is restored, and what happens if the write fails.
 
 use super::test_group::*;
 use crate::group::classic::ClassicState::{Empty, PreparingRebalance, Stable};
@@ -6,7 +6,8 @@ use crate::group::classic::{ClassicGroup, ClassicState};
 use crate::group::event::JoinGroup;
 use crate::group::record::GroupMetadata;
 
-/// The group as it is after a restart of the engine; `gone` are members that were in its process.
+/// Restores the group from its last record, as after a restart. `gone` lists the members that were in the broker's
+/// process.
 fn restart(group: &mut TestGroup, gone: &[&str]) {
     let recorded = group.recorded.clone().unwrap();
     let is_gone = |member: &crate::group::record::MemberMetadata| gone.contains(&member.member_id.as_str());
@@ -15,7 +16,7 @@ fn restart(group: &mut TestGroup, gone: &[&str]) {
 }
 
 #[test]
-fn a_group_is_recorded_when_it_is_stable() {
+fn group_is_recorded_when_it_becomes_stable() {
     let mut group = TestGroup::completing(&["a", "b"]);
     assert_eq!(group.recorded, None);
     group.pass(SECOND);
@@ -30,9 +31,9 @@ fn a_group_is_recorded_when_it_is_stable() {
     assert_eq!((&member.subscription[..], &member.assignment[..]), (&b"range"[..], &b"b"[..]));
 }
 
-/// For members that are elsewhere, which the coordinator knows by their records alone.
+/// This applies to remote members, which the coordinator knows only from the record after a restart.
 #[test]
-fn members_go_on_after_a_restart_as_if_nothing_had_happened() {
+fn remote_members_continue_after_restart_without_rebalance() {
     let mut group = TestGroup::stable(&["a", "b"]);
     let before = group.group.metadata();
     group.pass(SESSION - SECOND);
@@ -42,11 +43,11 @@ fn members_go_on_after_a_restart_as_if_nothing_had_happened() {
     group.heartbeat("a").unwrap();
     let call = group.sync_all(&["b"])[0];
     assert_eq!(group.synced(call), b"b");
-    assert_eq!(group.state(), Stable, "its sessions began anew");
+    assert_eq!(group.state(), Stable, "the restart must restart the sessions");
 }
 
 #[test]
-fn members_of_a_process_that_has_ended_are_not_waited_for() {
+fn in_process_members_are_removed_after_restart() {
     let mut group = TestGroup::stable(&["a", "b"]);
     restart(&mut group, &["a"]);
     group.pass(SECOND);
@@ -58,11 +59,15 @@ fn members_of_a_process_that_has_ended_are_not_waited_for() {
     restart(&mut group, &["a", "b"]);
     group.pass(SECOND);
     assert_eq!(group.state(), Empty);
-    assert_eq!(group.recorded.as_deref(), Some(&group.group.metadata()), "it is known when it became empty");
+    assert_eq!(
+        group.recorded.as_deref(),
+        Some(&group.group.metadata()),
+        "the time at which the group became empty must be recorded"
+    );
 }
 
 #[test]
-fn an_assignment_that_cannot_be_recorded_is_nobodys() {
+fn failed_assignment_write_fails_syncs_and_rebalances() {
     let mut group = TestGroup::completing(&["a", "b"]);
     group.is_failing = true;
     let calls = group.sync_all(&["b", "a"]);
@@ -77,7 +82,7 @@ fn an_assignment_that_cannot_be_recorded_is_nobodys() {
 }
 
 #[test]
-fn a_group_is_empty_even_if_that_cannot_be_recorded() {
+fn group_becomes_empty_even_if_the_write_fails() {
     let mut group = TestGroup::stable(&["a"]);
     group.is_failing = true;
     group.leave(&[leaving("a")]);
@@ -85,12 +90,12 @@ fn a_group_is_empty_even_if_that_cannot_be_recorded() {
     restart(&mut group, &[]);
     assert_eq!(group.state(), Stable);
     group.pass(SESSION);
-    assert_eq!(group.state(), Empty, "whom the log still has is silent");
+    assert_eq!(group.state(), Empty, "the session of the restored member must expire");
 }
 
-/// The log may have been written by others, and damaged.
+/// The record may have been written by another coordinator, or be corrupt.
 #[test]
-fn whatever_is_recorded_a_group_comes_of_it_that_works() {
+fn inconsistent_record_restores_to_a_working_group() {
     let mut group = TestGroup::stable(&["a", "b"]);
     let recorded = (**group.recorded.as_ref().unwrap()).clone();
     let mut twice = recorded.clone();
@@ -123,7 +128,7 @@ fn whatever_is_recorded_a_group_comes_of_it_that_works() {
 }
 
 #[test]
-fn a_group_without_a_record_can_be_forgotten() {
+fn group_is_unused_until_its_first_generation() {
     let group = TestGroup::new();
     assert!(group.group.is_unused());
     assert_eq!((group.group.generation(), group.group.since(), group.group.next_deadline()), (0, None, None));
@@ -135,7 +140,7 @@ fn a_group_without_a_record_can_be_forgotten() {
 }
 
 #[test]
-fn states_have_kafkas_names() {
+fn state_names_match_kafka() {
     let all = [Empty, PreparingRebalance, ClassicState::CompletingRebalance, Stable, ClassicState::Dead];
     assert_eq!(
         all.map(|state| state.to_string()),
@@ -143,9 +148,9 @@ fn states_have_kafkas_names() {
     );
 }
 
-/// A static member's new id is recorded before anybody hears of it.
+/// A static member's new id must be in the log before any member learns of it.
 #[test]
-fn a_static_member_that_cannot_be_recorded_keeps_its_old_id() {
+fn static_member_keeps_its_old_id_if_the_write_fails() {
     let mut group = TestGroup::new();
     group.join(static_member("i", "a"));
     group.pass(DELAY);

@@ -1,10 +1,10 @@
-//! Static members that come back.
+//! Tests of static members that rejoin under a new member id.
 
 use super::test_group::*;
 use crate::group::classic::ClassicState::{CompletingRebalance, PreparingRebalance, Stable};
 use crate::group::event::{JoinGroup, LeavingMember, MemberIdentity};
 
-/// A stable group of the static leader `a`, with the instance id `i`, and the static follower `b` with `j`.
+/// Creates a stable group with the static leader `a` (instance id `i`) and the static follower `b` (instance id `j`).
 fn stable() -> TestGroup {
     let mut group = TestGroup::new();
     group.join(static_member("i", "a"));
@@ -21,7 +21,7 @@ fn with_instance(group: &TestGroup, id: &str, instance_id: &str) -> MemberIdenti
 }
 
 #[test]
-fn a_follower_gets_its_place_back_without_a_rebalance() {
+fn static_follower_rejoins_without_a_rebalance() {
     let mut group = stable();
     group.pass(SESSION - SECOND);
     group.heartbeat("a").unwrap();
@@ -29,16 +29,20 @@ fn a_follower_gets_its_place_back_without_a_rebalance() {
     let joined = group.joined(call).clone();
     assert_eq!((joined.member_id.as_str(), joined.generation, joined.leader.as_str()), ("c", 1, "a"));
     assert_eq!((joined.skip_assignment, joined.members.len()), (false, 0));
-    assert_eq!((group.state(), group.notified.clone()), (Stable, vec!["b".to_owned()]), "the one before is out");
+    assert_eq!(
+        (group.state(), group.notified.clone()),
+        (Stable, vec!["b".to_owned()]),
+        "the old member id must be notified of its removal"
+    );
     assert_eq!(group.recorded.as_deref(), Some(&group.group.metadata()));
     let sync = group.sync_all(&["c"])[0];
-    assert_eq!(group.synced(sync), b"b", "what the one before had");
+    assert_eq!(group.synced(sync), b"b", "the new member id must inherit the assignment");
     group.pass(SECOND * 2);
-    assert_eq!(group.state(), Stable, "with a session of its own");
+    assert_eq!(group.state(), Stable, "the new member id must get a new session");
 }
 
 #[test]
-fn a_leader_that_comes_back_is_told_to_leave_the_assignment_as_it_is() {
+fn rejoining_static_leader_skips_the_assignment() {
     let mut group = stable();
     let call = group.join(static_member("i", "c"));
     let joined = group.joined(call);
@@ -50,14 +54,18 @@ fn a_leader_that_comes_back_is_told_to_leave_the_assignment_as_it_is() {
     assert_eq!(
         (joined.leader.as_str(), joined.skip_assignment, joined.members.len()),
         ("a", false, 0),
-        "so it follows"
+        "a client without KIP-814 must be treated as a follower"
     );
     let call = group.join(JoinGroup { instance_id: Some("i".to_owned()), ..known_member("c") });
-    assert_eq!((group.outcome(call).as_str(), group.state()), ("waits", PreparingRebalance), "but it leads");
+    assert_eq!(
+        (group.outcome(call).as_str(), group.state()),
+        ("waits", PreparingRebalance),
+        "the member must still be the leader"
+    );
 }
 
 #[test]
-fn the_process_before_is_fenced_whatever_it_does() {
+fn replaced_member_is_fenced_in_every_request() {
     let mut group = stable();
     group.join(static_member("j", "c"));
     let old = with_instance(&group, "b", "j");
@@ -68,13 +76,17 @@ fn the_process_before_is_fenced_whatever_it_does() {
     assert_eq!((group.outcome(sync).as_str(), group.outcome(join).as_str()), ("FencedInstanceId", "FencedInstanceId"));
     let left = LeavingMember { member_id: Some("b".to_owned()), instance_id: Some("j".to_owned()) };
     assert_eq!(name(&group.leave(&[left])[0]), "FencedInstanceId");
-    assert_eq!(name(&group.heartbeat("b")), "UnknownMemberId", "without its instance id it is a stranger");
+    assert_eq!(
+        name(&group.heartbeat("b")),
+        "UnknownMemberId",
+        "without the instance id, the old member id must be unknown"
+    );
     let new = with_instance(&group, "c", "j");
     group.group.heartbeat(&new, group.now).unwrap();
 }
 
 #[test]
-fn calls_of_the_process_before_are_fenced_where_they_wait() {
+fn waiting_requests_of_a_replaced_member_are_fenced() {
     let mut group = stable();
     group.join(new_member("d"));
     let join = group.join_all(&["b"])[0];
@@ -83,14 +95,14 @@ fn calls_of_the_process_before_are_fenced_where_they_wait() {
     group.join_all(&["a"]);
     assert_eq!((group.outcome(next).as_str(), group.state()), ("ok", CompletingRebalance));
 
-    // The leader may be at work for the old id: it has to begin anew.
+    // The leader may be computing an assignment for the old id, so the group must rebalance again.
     let sync = group.sync_all(&["c"])[0];
     group.join(static_member("j", "e"));
     assert_eq!((group.outcome(sync).as_str(), group.state()), ("FencedInstanceId", PreparingRebalance));
 }
 
 #[test]
-fn another_choice_of_assignor_is_worth_a_rebalance() {
+fn static_rejoin_rebalances_if_the_chosen_assignor_changes() {
     let offering = |names, request| JoinGroup { protocols: protocols(names), ..request };
     let mut group = TestGroup::new();
     group.join(offering(&["range", "sticky"], static_member("i", "a")));
@@ -98,13 +110,17 @@ fn another_choice_of_assignor_is_worth_a_rebalance() {
     group.pass(2 * DELAY);
     group.sync_all(&["a", "b"]);
     let call = group.join(offering(&["sticky", "range"], static_member("j", "c")));
-    assert_eq!((group.outcome(call).as_str(), group.state()), ("ok", Stable), "the leader's order decides as before");
+    assert_eq!(
+        (group.outcome(call).as_str(), group.state()),
+        ("ok", Stable),
+        "the leader's preference must still break the tie"
+    );
     let call = group.join(offering(&["sticky"], static_member("j", "d")));
     assert_eq!((group.outcome(call).as_str(), group.state()), ("waits", PreparingRebalance));
 }
 
 #[test]
-fn a_static_member_that_stays_away_too_long_is_removed() {
+fn static_member_is_removed_when_its_session_expires() {
     let mut group = stable();
     group.pass(SESSION - SECOND);
     group.heartbeat("a").unwrap();
@@ -115,7 +131,7 @@ fn a_static_member_that_stays_away_too_long_is_removed() {
 }
 
 #[test]
-fn administrators_remove_static_members_by_their_instance_ids() {
+fn static_member_can_be_removed_by_instance_id() {
     let mut group = stable();
     let instance = |id: &str| LeavingMember { member_id: None, instance_id: Some(id.to_owned()) };
     let nobody = LeavingMember { member_id: None, instance_id: None };
@@ -125,7 +141,7 @@ fn administrators_remove_static_members_by_their_instance_ids() {
 }
 
 #[test]
-fn an_instance_id_does_not_make_a_stranger_a_member() {
+fn join_with_mismatched_member_and_instance_id_is_rejected() {
     let mut group = stable();
     group.join(JoinGroup { requires_known_member_id: true, ..new_member("d") });
     for (id, instance_id, expected) in

@@ -1,11 +1,11 @@
-//! What each request and each commit gets in each state of a group.
+//! Table tests of the response to each request in each group state.
 
 use super::test_group::*;
 use crate::group::classic::ClassicState::{self, CompletingRebalance, Dead, Empty, PreparingRebalance, Stable};
 use crate::group::event::{JoinGroup, MemberIdentity, SyncGroup};
 
-/// A group in this state with the leader `a` and the follower `b`; nobody is in an empty one. While it prepares a
-/// rebalance, `c` has joined and they have not.
+/// Creates a group in `state` with the leader `a` and the follower `b`, or with no members if it is `Empty`. In
+/// `PreparingRebalance`, `c` has joined and the other two have not.
 fn group_in(state: ClassicState) -> TestGroup {
     match state {
         Empty => {
@@ -28,7 +28,7 @@ fn group_in(state: ClassicState) -> TestGroup {
     }
 }
 
-/// A cell: what is asked for in a state, what comes of it, and the state after it.
+/// One table cell: the state before the request, the expected outcome, and the state afterwards.
 type Cell = (ClassicState, &'static str, ClassicState);
 
 fn check(request: &str, cells: [Cell; 5], ask: impl Fn(&mut TestGroup) -> String) {
@@ -49,7 +49,7 @@ fn join(request: JoinGroup) -> impl Fn(&mut TestGroup) -> String {
 }
 
 #[test]
-fn join_group() {
+fn join_group_outcome_in_each_state() {
     let cells = [
         (Empty, "waits", PreparingRebalance),
         (PreparingRebalance, "waits", PreparingRebalance),
@@ -90,15 +90,15 @@ fn join_group() {
         (Stable, "UnknownMemberId", Stable),
         (Dead, "CoordinatorNotAvailable", Dead),
     ];
-    check("a stranger's JoinGroup", cells, join(known_member("z")));
+    check("an unknown member's JoinGroup", cells, join(known_member("z")));
     let announced = JoinGroup { requires_known_member_id: true, ..new_member("d") };
     let cells = [Empty, PreparingRebalance, CompletingRebalance, Stable, Dead]
         .map(|state| (state, if state == Dead { "CoordinatorNotAvailable" } else { "MemberIdRequired" }, state));
-    check("JoinGroup of a member that can come again", cells, join(announced));
+    check("JoinGroup of a new member that supports KIP-394", cells, join(announced));
 }
 
 #[test]
-fn sync_group() {
+fn sync_group_outcome_in_each_state() {
     let sync = |id: &'static str| {
         move |group: &mut TestGroup| {
             let call = group.sync(syncing(&group.identity(id)));
@@ -119,7 +119,7 @@ fn sync_group() {
 }
 
 #[test]
-fn heartbeat() {
+fn heartbeat_outcome_in_each_state() {
     let cells = [
         (Empty, "UnknownMemberId", Empty),
         (PreparingRebalance, "RebalanceInProgress", PreparingRebalance),
@@ -131,7 +131,7 @@ fn heartbeat() {
 }
 
 #[test]
-fn leave_group() {
+fn leave_group_outcome_in_each_state() {
     let cells = [
         (Empty, "UnknownMemberId", Empty),
         (PreparingRebalance, "ok", PreparingRebalance),
@@ -143,7 +143,7 @@ fn leave_group() {
 }
 
 #[test]
-fn offset_commit_with_generation() {
+fn member_offset_commit_outcome_in_each_state() {
     let cells = [
         (Empty, "UnknownMemberId", Empty),
         (PreparingRebalance, "ok", PreparingRebalance),
@@ -158,7 +158,7 @@ fn offset_commit_with_generation() {
 }
 
 #[test]
-fn offset_commit_without_membership() {
+fn non_member_offset_commit_outcome_in_each_state() {
     let cells = [
         (Empty, "ok", Empty),
         (PreparingRebalance, "UnknownMemberId", PreparingRebalance),
@@ -166,7 +166,7 @@ fn offset_commit_without_membership() {
         (Stable, "UnknownMemberId", Stable),
         (Dead, "CoordinatorNotAvailable", Dead),
     ];
-    check("an outsider's OffsetCommit", cells, |group| name(&group.group.commit(None, group.now)));
+    check("a non-member's OffsetCommit", cells, |group| name(&group.group.commit(None, group.now)));
     let cells =
         cells.map(|cell| if cell.0 == Empty || cell.0 == Dead { cell } else { (cell.0, "IllegalGeneration", cell.2) });
     check("OffsetCommit without a generation", cells, |group| {
@@ -175,7 +175,7 @@ fn offset_commit_without_membership() {
     });
 }
 
-/// Of each request, the first check that fails is told, in Kafka's order.
+/// Each request gets the error of its first failing check, in Kafka's order.
 #[test]
 fn instance_member_and_generation_are_checked_in_this_order() {
     let mut group = TestGroup::completing(&["a"]);

@@ -1,4 +1,4 @@
-//! A classic group with a log, a clock and all its answers, for tests.
+//! A test harness for a classic group, with a fake log, a fake clock and the collected responses.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,22 +14,22 @@ use crate::sync::{Arc, OnceLock};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// Timeouts of members that say nothing else, and the delay of a new group.
+/// The default session timeout of test members. The rebalance timeout and the initial rebalance delay follow.
 pub(super) const SESSION: Duration = Duration::from_secs(45);
 pub(super) const REBALANCE: Duration = Duration::from_secs(120);
 pub(super) const DELAY: Duration = Duration::from_secs(3);
 
-/// A group whose records are written as they come.
+/// A classic group whose records are written synchronously to a fake log.
 #[derive(Clone, Debug)]
 pub(super) struct TestGroup {
     pub(super) config: Arc<ClassicConfig>,
     pub(super) group: ClassicGroup,
     pub(super) now: Now,
-    /// Whether appending fails.
+    /// Whether appends to the fake log fail.
     pub(super) is_failing: bool,
-    /// How many records were to be appended.
+    /// The number of attempted appends.
     pub(super) appends: usize,
-    /// What is in the log.
+    /// The last record that was appended successfully.
     pub(super) recorded: Option<Arc<GroupMetadata>>,
     pub(super) answers: BTreeMap<CallId, Answer>,
     pub(super) notified: Vec<String>,
@@ -63,7 +63,7 @@ impl TestGroup {
         }
     }
 
-    /// A stable group of these members, the first of them its leader. Each has its id as its assignment.
+    /// Creates a stable group of the members `ids`. The first is the leader. Each member's assignment is its own id.
     pub(super) fn stable(ids: &[&str]) -> Self {
         let mut group = TestGroup::completing(ids);
         group.sync_all(ids);
@@ -72,7 +72,7 @@ impl TestGroup {
         group
     }
 
-    /// A group of these members, the first of them its leader, that wait for nobody but it.
+    /// Creates a group of the members `ids` in `CompletingRebalance`. The first is the leader.
     pub(super) fn completing(ids: &[&str]) -> Self {
         let mut group = TestGroup::new();
         for id in ids {
@@ -102,7 +102,7 @@ impl TestGroup {
         call
     }
 
-    /// Lets members join again with what they said before.
+    /// Rejoins the members `ids` with the default metadata.
     pub(super) fn join_all(&mut self, ids: &[&str]) -> Vec<CallId> {
         ids.iter().map(|id| self.join(known_member(id))).collect()
     }
@@ -114,7 +114,8 @@ impl TestGroup {
         call
     }
 
-    /// Lets members sync, each with an assignment for everybody that only the leader's call is asked for.
+    /// Sends `SyncGroup` for each of `ids`. Every request carries a full assignment, but the group uses only the
+    /// leader's.
     pub(super) fn sync_all(&mut self, ids: &[&str]) -> Vec<CallId> {
         let assignments: Vec<_> = ids.iter().map(|id| ((*id).to_owned(), id.as_bytes().to_vec())).collect();
         let request = |group: &Self, id| SyncGroup { assignments: assignments.clone(), ..syncing(&group.identity(id)) };
@@ -132,12 +133,12 @@ impl TestGroup {
         results
     }
 
-    /// A member of the present generation.
+    /// Returns the identity of the member `id` in the current generation.
     pub(super) fn identity(&self, id: &str) -> MemberIdentity {
         MemberIdentity { member_id: id.to_owned(), instance_id: None, generation: self.group.generation() }
     }
 
-    /// Lets time pass, and every timer do its work in its time.
+    /// Advances the clock by `time`, and runs each timer at its deadline.
     pub(super) fn pass(&mut self, time: Duration) {
         let end = self.now.instant + time;
         while let Some(deadline) = self.group.next_deadline().filter(|deadline| *deadline <= end) {
@@ -153,11 +154,11 @@ impl TestGroup {
         self.now.instant = to;
     }
 
-    /// Does what the coordinator does with the effects of an event.
+    /// Processes the effects of an event as the coordinator does: collects the responses and appends the record.
     pub(super) fn settle(&mut self, mut effects: Effects) {
         loop {
             for (call, answer) in effects.answers {
-                assert!(self.answers.insert(call, answer).is_none(), "{call:?} was answered before");
+                assert!(self.answers.insert(call, answer).is_none(), "{call:?} got a second response");
             }
             self.notified.extend(effects.notified);
             let Some(record) = effects.record else { break };
@@ -171,7 +172,7 @@ impl TestGroup {
         }
     }
 
-    /// What a call got: `waits`, `ok` or the name of a refusal.
+    /// Returns the outcome of a request: `waits`, `ok` or the name of the error.
     pub(super) fn outcome(&self, call: CallId) -> String {
         match self.answers.get(&call) {
             None => "waits".to_owned(),
@@ -180,7 +181,7 @@ impl TestGroup {
         }
     }
 
-    /// What a successful join got.
+    /// Returns the response to a `JoinGroup` request. Panics unless it succeeded.
     #[track_caller]
     pub(super) fn joined(&self, call: CallId) -> &Joined {
         match self.answers.get(&call) {
@@ -189,7 +190,7 @@ impl TestGroup {
         }
     }
 
-    /// The assignment that a successful sync got.
+    /// Returns the assignment from a `SyncGroup` response. Panics unless the request succeeded.
     #[track_caller]
     pub(super) fn synced(&self, call: CallId) -> &[u8] {
         match self.answers.get(&call) {
@@ -199,7 +200,7 @@ impl TestGroup {
     }
 }
 
-/// `ok`, or the name of a refusal without what is in it.
+/// Returns `ok`, or the name of the error's variant without its fields.
 pub(super) fn name<T>(result: &Result<T, Refusal>) -> String {
     match result {
         Ok(_) => "ok".to_owned(),
@@ -207,7 +208,7 @@ pub(super) fn name<T>(result: &Result<T, Refusal>) -> String {
     }
 }
 
-/// Somebody who joins for the first time, and gets this id at once.
+/// Builds the first `JoinGroup` request of a member, which is given the id `id` without a second round trip.
 pub(super) fn new_member(id: &str) -> JoinGroup {
     JoinGroup {
         member_id: None,
@@ -224,17 +225,17 @@ pub(super) fn new_member(id: &str) -> JoinGroup {
     }
 }
 
-/// A member that joins again.
+/// Builds the `JoinGroup` request of an existing member.
 pub(super) fn known_member(id: &str) -> JoinGroup {
     JoinGroup { member_id: Some(id.to_owned()), ..new_member("never used") }
 }
 
-/// Somebody who joins with an instance id and without a member id.
+/// Builds the `JoinGroup` request of a static member that has no member id.
 pub(super) fn static_member(instance_id: &str, fresh_id: &str) -> JoinGroup {
     JoinGroup { instance_id: Some(instance_id.to_owned()), ..new_member(fresh_id) }
 }
 
-/// Assignors of these names, each of which is told its own name.
+/// Builds a list of assignors. The metadata of each is its own name.
 pub(super) fn protocols(names: &[&str]) -> Vec<Protocol> {
     names.iter().map(|name| Protocol { name: (*name).to_owned(), metadata: name.as_bytes().to_vec() }).collect()
 }
@@ -243,7 +244,7 @@ pub(super) fn syncing(member: &MemberIdentity) -> SyncGroup {
     SyncGroup { member: member.clone(), protocol_type: None, protocol: None, assignments: Vec::new() }
 }
 
-/// A member that leaves.
+/// Builds a member's entry in a `LeaveGroup` request.
 pub(super) fn leaving(id: &str) -> LeavingMember {
     LeavingMember { member_id: Some(id.to_owned()), instance_id: None }
 }

@@ -1,4 +1,4 @@
-//! Each timer of a classic group: what it does when it ends, what restarts it, and that nothing happens before.
+//! Tests of each timer of a classic group: what its expiry does, what restarts it, and that it does not fire early.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::group::event::JoinGroup;
 const MOMENT: Duration = Duration::from_millis(1);
 
 #[test]
-fn a_new_group_waits_a_moment_for_more_members() {
+fn new_group_waits_for_the_initial_rebalance_delay() {
     let mut group = TestGroup::new();
     let call = group.join(new_member("a"));
     group.pass(DELAY - MOMENT);
@@ -19,7 +19,7 @@ fn a_new_group_waits_a_moment_for_more_members() {
 }
 
 #[test]
-fn a_new_group_waits_longer_while_members_come() {
+fn initial_delay_is_extended_while_members_join() {
     let mut group = TestGroup::new();
     let call = group.join(new_member("a"));
     group.pass(DELAY - MOMENT);
@@ -31,7 +31,7 @@ fn a_new_group_waits_longer_while_members_come() {
 }
 
 #[test]
-fn a_new_group_waits_no_longer_than_its_first_member_can() {
+fn initial_delay_is_capped_by_the_first_members_rebalance_timeout() {
     let mut group = TestGroup::new();
     let call = group.join(JoinGroup { rebalance_timeout: 3 * DELAY - SECOND, ..new_member("a") });
     for id in ["b", "c", "d"] {
@@ -46,7 +46,7 @@ fn a_new_group_waits_no_longer_than_its_first_member_can() {
 }
 
 #[test]
-fn without_a_delay_the_first_member_is_answered_at_once() {
+fn zero_initial_delay_completes_the_first_join_immediately() {
     let mut group = TestGroup::new();
     let mut config = (*group.config).clone();
     config.initial_rebalance_delay = Duration::ZERO;
@@ -56,7 +56,7 @@ fn without_a_delay_the_first_member_is_answered_at_once() {
 }
 
 #[test]
-fn a_silent_member_is_removed_when_its_session_ends_and_not_before() {
+fn member_is_removed_exactly_when_its_session_expires() {
     let mut group = TestGroup::stable(&["a", "b"]);
     group.pass(SECOND);
     group.heartbeat("a").unwrap();
@@ -64,14 +64,14 @@ fn a_silent_member_is_removed_when_its_session_ends_and_not_before() {
     assert_eq!(group.state(), Stable);
     group.pass(MOMENT);
     assert_eq!(group.state(), PreparingRebalance);
-    assert_eq!(group.notified, ["b", "a"], "one is out, the other has to join");
+    assert_eq!(group.notified, ["b", "a"], "b must be notified of its removal, and a of the rebalance");
     let calls = group.join_all(&["a", "b"]);
     assert_eq!(group.joined(calls[0]).members.len(), 1);
     assert_eq!(group.outcome(calls[1]), "UnknownMemberId");
 }
 
 #[test]
-fn commits_alone_keep_a_session_alive() {
+fn commits_keep_a_session_alive_without_heartbeats() {
     let mut group = TestGroup::stable(&["a"]);
     for _ in 0..10 {
         group.pass(SESSION - MOMENT);
@@ -84,7 +84,7 @@ fn commits_alone_keep_a_session_alive() {
 }
 
 #[test]
-fn the_last_member_that_goes_leaves_an_empty_group_in_the_log() {
+fn expiry_of_the_last_member_records_an_empty_group() {
     let mut group = TestGroup::stable(&["a"]);
     group.pass(SESSION);
     let recorded = group.recorded.as_deref().unwrap();
@@ -93,11 +93,11 @@ fn the_last_member_that_goes_leaves_an_empty_group_in_the_log() {
         (&recorded.protocol, &recorded.leader, recorded.state_timestamp),
         (&None, &None, Some(group.now.timestamp))
     );
-    assert_eq!(group.group.next_deadline(), None, "there is nothing to wait for");
+    assert_eq!(group.group.next_deadline(), None, "an empty group must have no timer");
 }
 
 #[test]
-fn members_that_wait_for_an_answer_are_not_silent() {
+fn session_does_not_expire_while_a_request_is_waiting() {
     let mut group = TestGroup::stable(&["a", "b"]);
     let join = group.join_all(&["a"])[0];
     for _ in 0..2 {
@@ -116,11 +116,11 @@ fn members_that_wait_for_an_answer_are_not_silent() {
     group.sync_all(&["a"]);
     group.synced(sync);
     group.pass(SESSION - MOMENT);
-    assert_eq!(group.state(), Stable, "its session begins with the answer");
+    assert_eq!(group.state(), Stable, "the session must restart with the response");
 }
 
 #[test]
-fn a_new_member_waits_five_minutes_at_most() {
+fn new_member_join_times_out_after_five_minutes() {
     let mut group = TestGroup::new();
     group.join(JoinGroup { session_timeout: 1000 * SECOND, rebalance_timeout: 1000 * SECOND, ..new_member("a") });
     group.pass(DELAY);
@@ -135,7 +135,7 @@ fn a_new_member_waits_five_minutes_at_most() {
 }
 
 #[test]
-fn a_member_that_was_announced_is_waited_for_until_its_session_ends() {
+fn rebalance_waits_for_a_pending_member_until_its_session_expires() {
     let announced = JoinGroup { requires_known_member_id: true, session_timeout: 10 * SECOND, ..new_member("b") };
     let mut group = TestGroup::stable(&["a"]);
     group.join(announced.clone());
@@ -148,11 +148,15 @@ fn a_member_that_was_announced_is_waited_for_until_its_session_ends() {
     let mut group = TestGroup::stable(&["a"]);
     group.join(announced);
     let calls = group.join_all(&["a", "b"]);
-    assert_eq!(group.joined(calls[0]).members.len(), 2, "as soon as it comes");
+    assert_eq!(
+        group.joined(calls[0]).members.len(),
+        2,
+        "the join phase must complete as soon as the pending member joins"
+    );
 }
 
 #[test]
-fn members_that_do_not_join_in_time_are_left_behind() {
+fn members_that_miss_the_join_timeout_are_removed() {
     let mut group = TestGroup::stable(&["a", "b"]);
     group.join(new_member("c"));
     let call = group.join_all(&["b"])[0];
@@ -160,7 +164,7 @@ fn members_that_do_not_join_in_time_are_left_behind() {
     while left > SESSION {
         group.pass(SESSION - MOMENT);
         left -= SESSION - MOMENT;
-        assert_eq!(name(&group.heartbeat("a")), "RebalanceInProgress", "it lives, but does not come");
+        assert_eq!(name(&group.heartbeat("a")), "RebalanceInProgress", "the member is alive but does not rejoin");
     }
     group.pass(left - MOMENT);
     assert_eq!(group.outcome(call), "waits");
@@ -171,7 +175,7 @@ fn members_that_do_not_join_in_time_are_left_behind() {
 }
 
 #[test]
-fn static_members_that_do_not_join_in_time_keep_their_places() {
+fn static_members_that_miss_the_join_timeout_stay_in_the_group() {
     let mut group = TestGroup::new();
     let patient = |request| JoinGroup { session_timeout: 5 * REBALANCE, ..request };
     group.join(patient(static_member("i", "a")));
@@ -182,7 +186,7 @@ fn static_members_that_do_not_join_in_time_keep_their_places() {
     let joined = group.joined(call);
     assert_eq!((joined.leader.as_str(), joined.generation, joined.members.len()), ("b", 2, 2));
 
-    // Now the only one that would come is gone, and the group waits for somebody.
+    // The only responsive member leaves, so the group keeps waiting for the static member.
     group.sync_all(&["b"]);
     group.leave(&[leaving("b")]);
     group.pass(REBALANCE);
@@ -192,7 +196,7 @@ fn static_members_that_do_not_join_in_time_keep_their_places() {
 }
 
 #[test]
-fn members_that_do_not_sync_in_time_are_removed() {
+fn members_that_miss_the_sync_timeout_are_removed() {
     for (present, absent) in [("a", "b"), ("b", "a")] {
         let mut group = TestGroup::completing(&["a", "b"]);
         let call = group.sync_all(&[present])[0];
@@ -210,7 +214,7 @@ fn members_that_do_not_sync_in_time_are_removed() {
 }
 
 #[test]
-fn nobody_is_removed_for_syncing_in_time() {
+fn sync_timeout_does_not_remove_members_that_have_synced() {
     let mut group = TestGroup::stable(&["a", "b"]);
     for _ in 0..5 {
         group.pass(SESSION - MOMENT);
@@ -220,9 +224,9 @@ fn nobody_is_removed_for_syncing_in_time() {
     assert_eq!(group.state(), Stable);
 }
 
-/// Timers that end at one time: the answer that a new member waits for comes before its wait is too long.
+/// If the join timeout and a new member's timeout expire together, the member gets its response and is not removed.
 #[test]
-fn a_wait_that_ends_with_the_new_members_patience_ends_well() {
+fn join_timeout_wins_over_simultaneous_new_member_timeout() {
     let mut group = TestGroup::stable(&["a"]);
     let patient = JoinGroup { rebalance_timeout: 300 * SECOND, ..new_member("b") };
     let call = group.join(patient);

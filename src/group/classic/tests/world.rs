@@ -1,4 +1,5 @@
-//! A group with clients that do as Kafka's do, or fail to, for tests. Each step is checked.
+//! A model of a classic group with clients that behave like Kafka's, or stall. The invariants are checked after each
+//! step.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,14 +12,14 @@ use crate::group::classic::phase::{InitialWait, Phase};
 use crate::group::classic::{ClassicConfig, ClassicGroup, ClassicState, Effects};
 use crate::group::event::{Answer, CallId, JoinGroup, MemberIdentity, Protocol, Refusal, SyncGroup};
 
-/// A step of time. All timers are set to two of them, as a new member's is, but the delay of a new group to one: so each of
-/// them may end before any other.
+/// One tick of model time. All timeouts are two ticks, like the fixed timeout of a new member, and the initial
+/// rebalance delay is one. Any timer can therefore expire before any other.
 const UNIT: Duration = Duration::from_secs(150);
 
-/// Both, as a set of bits.
+/// The bit set of the model's two partitions.
 const PARTITIONS: u8 = 0b11;
 
-/// What may happen next, to a client by its number or to all.
+/// One step of the model. The number is the index of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Join(usize),
@@ -26,33 +27,33 @@ pub(super) enum Action {
     Heartbeat(usize),
     Commit(usize),
     Leave(usize),
-    /// Time passes.
+    /// Time advances by one tick.
     Pass,
-    /// The engine is killed and opened again.
+    /// The engine is killed and reopened.
     Reopen,
 }
 
-/// A rule that is broken on purpose, to see that this is found.
+/// A bug that is injected on purpose, to show that the model checker detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sabotage {
-    /// Members of old generations are taken for present ones.
+    /// Requests from old generations are treated as current.
     OldGenerationsPass,
-    /// A rebalance does not begin a new generation.
+    /// A rebalance does not increment the generation.
     GenerationStays,
-    /// Nothing follows when a member leaves.
+    /// A member's leaving does not trigger a rebalance.
     LeaversAreNotMissed,
-    /// Nobody looks at the timers.
+    /// Timers never fire.
     TimersStandStill,
 }
 
-/// A group and its clients.
+/// One state of the model: a group and its clients.
 #[derive(Clone, Debug)]
 pub(super) struct World {
     pub(super) test: TestGroup,
     clients: Vec<Client>,
-    /// Calls that were not answered yet.
+    /// The requests that have no response yet.
     open: BTreeSet<CallId>,
-    /// How often the engine may still be killed.
+    /// The number of restarts that are still allowed.
     reopens: usize,
     sabotage: Option<Sabotage>,
 }
@@ -70,12 +71,14 @@ impl World {
         World { test: TestGroup::with_config(config), clients, open: BTreeSet::new(), reopens, sabotage }
     }
 
-    /// Everything that may happen now. That a process dies is in it, too: nothing has to happen to a client ever again.
+    /// Returns all actions that are possible in this state. A crashed client needs no action of its own: it is simply
+    /// never chosen again.
     pub(super) fn actions(&self) -> Vec<Action> {
         let mut actions = vec![Action::Pass];
         actions.extend((self.reopens > 0).then_some(Action::Reopen));
         for (number, client) in self.clients.iter().enumerate() {
-            // A new member that gives up its first join would stay behind, and another, and another.
+            // A new member must not abandon its first join, because each retry would add another member and the state
+            // space would be infinite.
             let is_lost = client.kind == Kind::Plain && client.member_id.is_none();
             if client.step != Step::Fenced && !(is_lost && client.step != Step::Out) {
                 actions.push(Action::Join(number));
@@ -93,8 +96,8 @@ impl World {
         actions
     }
 
-    /// Does what a client would do that wants to get on, or lets time pass if everybody waits. `live` has the clients that
-    /// do anything at all, as a set of bits.
+    /// Returns the action that a well-behaved client would take next, or a tick if all are waiting. `live` is the bit
+    /// set of the clients that act at all.
     pub(super) fn sensible(&self, live: u8) -> Action {
         let is_preparing = self.test.state() == ClassicState::PreparingRebalance;
         let action = self.live(live).find_map(|(number, client)| match client.step {
@@ -112,7 +115,7 @@ impl World {
         self.clients.iter().enumerate().filter(move |(number, client)| is_live(*number, client))
     }
 
-    /// Whether what the client knows of itself is true.
+    /// Returns whether the client is a member of the group's current generation.
     fn is_present(&self, client: &Client) -> bool {
         let is_member = client.member_id.as_ref().is_some_and(|id| self.test.group.members.get(id).is_some());
         is_member && client.generation == self.test.group.generation()
@@ -123,7 +126,8 @@ impl World {
         member.is_none_or(|member| member.session_end <= self.test.now.instant + UNIT)
     }
 
-    /// Whether all live clients are in the group and know it, nobody else is, and all partitions are somebody's.
+    /// Returns whether the group has converged: its members are exactly the live clients, they are in the current
+    /// generation, and every partition has an owner.
     pub(super) fn is_settled(&self, live: u8) -> bool {
         let (group, live) = (&self.test.group, self.live(live));
         if live.clone().next().is_none() {
@@ -136,7 +140,7 @@ impl World {
             && live.fold(0, |owned, (_, client)| owned | client.owned) == PARTITIONS
     }
 
-    /// Lets something happen, and checks what has come of it. Whether something had to be recorded.
+    /// Performs an action and checks the invariants. Returns whether the action attempted a log append.
     pub(super) fn step(&mut self, action: Action, is_failing: bool) -> Result<bool, String> {
         let (appends, generation) = (self.test.appends, self.test.group.generation);
         self.test.is_failing = is_failing;
@@ -145,7 +149,7 @@ impl World {
             Action::Sync(number) => self.sync(number),
             Action::Heartbeat(number) => {
                 match self.test.group.heartbeat(&self.identity(number), self.test.now) {
-                    Ok(()) | Err(Refusal::RebalanceInProgress) => {} // it may join again, or not
+                    Ok(()) | Err(Refusal::RebalanceInProgress) => {} // the client may or may not rejoin later
                     Err(refusal) => self.clients[number].hear(&refusal),
                 }
             }
@@ -181,7 +185,7 @@ impl World {
         };
         let call = self.test.join(request);
         self.open.insert(call);
-        self.clients[number].owned = 0; // given back before it joins
+        self.clients[number].owned = 0; // an eager client revokes its partitions before it joins
         self.clients[number].step = Step::Joining(call);
     }
 
@@ -248,11 +252,11 @@ impl World {
         }
     }
 
-    /// Tells clients what their calls have got.
+    /// Delivers the collected responses to the clients.
     fn deliver(&mut self) -> Result<(), String> {
         for (call, answer) in mem::take(&mut self.test.answers) {
             if !self.open.remove(&call) {
-                return Err(format!("{call:?} was answered twice, or never made"));
+                return Err(format!("{call:?} got a second response, or was never sent"));
             }
             let is_of = |client: &&mut Client| client.step == Step::Joining(call) || client.step == Step::Syncing(call);
             let Some(client) = self.clients.iter_mut().find(is_of) else { continue };
@@ -261,11 +265,11 @@ impl World {
         Ok(())
     }
 
-    /// Drops what makes no difference any more, so that there are fewer worlds: who is of an old generation, or out, is
-    /// refused whatever it has.
+    /// Clears state that can no longer affect the outcome, to shrink the state space. A client that is in an old
+    /// generation or not in the group is rejected regardless of what it owns.
     fn forget(&mut self) {
         if self.reopens > 0 {
-            return; // generations may come back
+            return; // a restart can restore an older generation
         }
         let mut clients = mem::take(&mut self.clients);
         for client in clients.iter_mut().filter(|client| !self.is_present(client)) {
@@ -281,7 +285,7 @@ impl World {
         let group = &self.test.group;
         let waiting = group.members.iter().flat_map(|member| member.joining.into_iter().chain(member.syncing));
         if waiting.collect::<BTreeSet<_>>() != self.open {
-            return Err(format!("{:?} wait, but the group has {:?}", self.open, group.members));
+            return Err(format!("the requests {:?} are waiting, but the group has {:?}", self.open, group.members));
         }
         for (number, client) in self.clients.iter().enumerate() {
             let is_rival =
@@ -293,7 +297,7 @@ impl World {
         let (first, next) = (group.first_deadline(), group.next_deadline());
         let is_noticed = first.is_none_or(|first| next.is_some_and(|next| next <= first));
         if !is_noticed || first.is_none() && !self.open.is_empty() {
-            return Err(format!("the first timer ends at {first:?}, but {next:?} is told"));
+            return Err(format!("the first timer expires at {first:?}, but next_deadline is {next:?}"));
         }
         if group.state() == ClassicState::Stable && Some(&group.metadata()) != self.test.recorded.as_deref() {
             return Err(format!("the group is {group:?}, but {:?} is recorded", self.test.recorded));
@@ -311,7 +315,7 @@ impl World {
         }
     }
 
-    /// The first id that nobody has, neither in the group nor outside.
+    /// Returns the first member id that neither the group nor any client uses.
     fn fresh_id(&self) -> String {
         let is_known = |id: &String| {
             let group = &self.test.group;
@@ -322,8 +326,8 @@ impl World {
         (0..).map(|number| format!("m{number}")).find(|id| !is_known(id)).unwrap()
     }
 
-    /// The same for worlds with the same future: it has times relative to now, generations relative to the present one, and
-    /// clients in no order.
+    /// Returns a hash that is equal for states that will behave identically. Times are relative to now, generations are
+    /// relative to the current one, and the order of the clients is ignored.
     pub(super) fn fingerprint(&self) -> u64 {
         let (group, mut hasher) = (&self.test.group, DefaultHasher::new());
         let age_max = if self.reopens > 0 { 3 } else { 1 };

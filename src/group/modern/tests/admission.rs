@@ -14,7 +14,7 @@ fn refusal(group: &mut TestGroup, request: &ConsumerHeartbeat) -> Refusal {
 }
 
 #[test]
-fn requests_that_make_no_sense_are_refused() {
+fn malformed_heartbeats_are_rejected() {
     let mut group = TestGroup::new(&[("t", 2)]);
     let whole = joining("a", &["t"]);
     let blank = || Some(" ".to_owned());
@@ -37,14 +37,14 @@ fn requests_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn who_is_not_in_the_group_has_to_join() {
+fn heartbeat_and_leave_of_an_unknown_member_are_rejected() {
     let mut group = TestGroup::new(&[("t", 2)]);
     assert!(matches!(refusal(&mut group, &beating("a", 1)), Refusal::UnknownMemberId));
     assert!(matches!(group.leave("a", None, false).unwrap_err(), Refusal::UnknownMemberId));
 }
 
 #[test]
-fn only_the_present_epoch_counts() {
+fn heartbeat_with_another_epoch_is_fenced() {
     let mut group = TestGroup::new(&[("t", 2)]);
     let epoch = group.beat(&joining("a", &["t"])).unwrap().member_epoch;
     for other in [epoch - 1, epoch + 1] {
@@ -55,7 +55,7 @@ fn only_the_present_epoch_counts() {
 }
 
 #[test]
-fn the_epoch_before_counts_for_a_member_that_lost_its_answer() {
+fn previous_epoch_is_accepted_after_a_lost_response() {
     let mut group = TestGroup::new(&[("t", 2)]);
     let first = group.beat(&joining("a", &["t"])).unwrap();
     let all = first.assignment.unwrap();
@@ -64,14 +64,14 @@ fn the_epoch_before_counts_for_a_member_that_lost_its_answer() {
     let half = group.beat(&owning("a", first.member_epoch, &all)).unwrap().assignment.unwrap();
     let last = group.beat(&owning("a", first.member_epoch, &half)).unwrap();
     assert!(first.member_epoch < last.member_epoch);
-    // It has not heard of the last epoch.
+    // The member has not received the response with the latest epoch.
     assert!(matches!(refusal(&mut group, &beating("a", first.member_epoch)), Refusal::FencedMemberEpoch));
     assert!(matches!(refusal(&mut group, &owning("a", first.member_epoch, &all)), Refusal::FencedMemberEpoch));
     assert_eq!(group.beat(&owning("a", first.member_epoch, &half)).unwrap().member_epoch, last.member_epoch);
 }
 
 #[test]
-fn a_full_group_lets_in_only_who_is_known() {
+fn full_group_admits_only_existing_members() {
     let config = ModernConfig { size_max: 2, ..ModernConfig::new(vec![Arc::new(Modulo)]) };
     let mut group = TestGroup::with_config(&[("t", 2)], config);
     group.beat(&joining("a", &["t"])).unwrap();
@@ -85,7 +85,7 @@ fn a_full_group_lets_in_only_who_is_known() {
 }
 
 #[test]
-fn an_instance_id_belongs_to_one_member() {
+fn instance_id_cannot_be_used_by_a_second_member() {
     let mut group = TestGroup::new(&[("t", 2)]);
     let epoch = group.beat(&joining_as("i", "a", &["t"])).unwrap().member_epoch;
     assert!(matches!(refusal(&mut group, &joining_as("i", "b", &["t"])), Refusal::UnreleasedInstanceId));
@@ -102,7 +102,7 @@ fn an_instance_id_belongs_to_one_member() {
 }
 
 #[test]
-fn a_static_member_that_comes_back_finds_what_it_had() {
+fn returning_static_member_keeps_its_partitions() {
     let mut group = TestGroup::new(&[("t", 4)]);
     let first = group.beat(&joining_as("i", "a", &["t"])).unwrap();
     group.beat(&joining("b", &["t"])).unwrap();
@@ -110,19 +110,19 @@ fn a_static_member_that_comes_back_finds_what_it_had() {
     let epoch = group.group.describe().epoch;
     group.pass(5 * SECOND);
     let waiting = group.beat(&beating("b", group.epoch("b"))).unwrap();
-    assert_eq!(waiting.assignment, None, "nobody gets its partitions meanwhile");
+    assert_eq!(waiting.assignment, None, "the absent member's partitions must not be reassigned");
     assert!(matches!(refusal(&mut group, &beating("a", first.member_epoch)), Refusal::FencedMemberEpoch));
     let back = group.beat(&joining_as("i", "c", &["t"])).unwrap();
     let kept = back.assignment.unwrap();
     assert!(!kept.is_empty() && kept.is_subset(&first.assignment.unwrap()));
     let description = group.group.describe();
-    assert_eq!(description.epoch, epoch, "no rebalance for it");
+    assert_eq!(description.epoch, epoch, "the return of a static member must not bump the group epoch");
     let members: Vec<_> = description.members.iter().map(|member| &*member.member_id).collect();
     assert_eq!(members, ["b", "c"]);
 }
 
 #[test]
-fn a_static_member_that_does_not_come_back_goes_with_its_session() {
+fn absent_static_member_is_removed_when_its_session_expires() {
     let mut group = TestGroup::new(&[("t", 4)]);
     group.beat(&joining_as("i", "a", &["t"])).unwrap();
     group.leave("a", Some("i"), true).unwrap();

@@ -13,7 +13,7 @@ use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, GroupEpoch, T
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Two members that share `t` with 4 partitions, each with what it has.
+/// Creates a stable group in which `a` and `b` share the 4 partitions of `t`. Also returns the partitions of each.
 fn pair() -> (TestGroup, BTreeSet<TopicIdPartition>, BTreeSet<TopicIdPartition>) {
     let mut group = TestGroup::new(&[("t", 4)]);
     let all = group.beat(&joining("a", &["t"])).unwrap().assignment.unwrap();
@@ -27,7 +27,7 @@ fn pair() -> (TestGroup, BTreeSet<TopicIdPartition>, BTreeSet<TopicIdPartition>)
 }
 
 #[test]
-fn a_partition_is_given_up_before_somebody_else_gets_it() {
+fn partition_is_revoked_before_it_is_reassigned() {
     let mut group = TestGroup::new(&[("t", 4)]);
     assert_eq!(group.group.state(), ConsumerGroupState::Empty);
     let first = group.beat(&joining("a", &["t"])).unwrap();
@@ -36,7 +36,7 @@ fn a_partition_is_given_up_before_somebody_else_gets_it() {
     assert_eq!(group.group.state(), ConsumerGroupState::Stable);
     let second = group.beat(&joining("b", &["t"])).unwrap();
     assert_eq!(second.assignment, Some(BTreeSet::new()));
-    assert_eq!(group.group.state(), ConsumerGroupState::Assigning, "targets were computed a moment ago");
+    assert_eq!(group.group.state(), ConsumerGroupState::Assigning, "the assignment interval has not passed yet");
     group.pass(SECOND);
     assert_eq!(group.group.state(), ConsumerGroupState::Reconciling);
     assert_eq!(group.group.members_with_news(&group.topics), ["a", "b"]);
@@ -45,7 +45,10 @@ fn a_partition_is_given_up_before_somebody_else_gets_it() {
     assert_eq!((told.member_epoch, group.names(&half)), (first.member_epoch, vec!["t-0".to_owned(), "t-2".to_owned()]));
     let waiting = group.beat(&beating("b", second.member_epoch)).unwrap();
     assert_eq!(waiting.assignment, None);
-    assert!(group.group.members_with_news(&group.topics).is_empty(), "the first has to act by itself");
+    assert!(
+        group.group.members_with_news(&group.topics).is_empty(),
+        "no member can advance until a reports its revocation"
+    );
     let done = group.beat(&owning("a", first.member_epoch, &half)).unwrap();
     assert_eq!(done.member_epoch, waiting.member_epoch);
     assert_eq!(group.group.members_with_news(&group.topics), ["b"]);
@@ -56,7 +59,7 @@ fn a_partition_is_given_up_before_somebody_else_gets_it() {
 }
 
 #[test]
-fn a_member_that_leaves_makes_room_at_once() {
+fn partitions_of_a_leaving_member_are_reassigned_immediately() {
     let (mut group, _, of_b) = pair();
     group.pass(SECOND);
     group.leave("a", None, false).unwrap();
@@ -68,7 +71,7 @@ fn a_member_that_leaves_makes_room_at_once() {
 }
 
 #[test]
-fn a_silent_member_is_removed_when_its_session_ends_and_not_before() {
+fn member_is_removed_exactly_when_its_session_expires() {
     let (mut group, ..) = pair();
     group.pass(10 * SECOND);
     group.beat(&beating("b", group.epoch("b"))).unwrap();
@@ -82,7 +85,7 @@ fn a_silent_member_is_removed_when_its_session_ends_and_not_before() {
 }
 
 #[test]
-fn a_member_that_does_not_give_up_partitions_is_removed() {
+fn member_that_does_not_revoke_within_the_rebalance_timeout_is_removed() {
     let mut group = TestGroup::new(&[("t", 4)]);
     let all = group.beat(&joining("a", &["t"])).unwrap().assignment.unwrap();
     group.beat(&joining("b", &["t"])).unwrap();
@@ -99,7 +102,7 @@ fn a_member_that_does_not_give_up_partitions_is_removed() {
 }
 
 #[test]
-fn what_could_not_be_written_is_due_again_a_moment_later() {
+fn unapplied_timer_records_are_retried_after_a_delay() {
     let (mut group, ..) = pair();
     group.now.instant += 45 * SECOND;
     let records = group.group.due(&group.topics, group.now);
@@ -111,7 +114,7 @@ fn what_could_not_be_written_is_due_again_a_moment_later() {
 }
 
 #[test]
-fn a_change_of_topics_is_not_missed_if_its_records_could_not_be_written() {
+fn topic_change_is_detected_again_after_a_failed_write() {
     let (mut group, ..) = pair();
     group.topics.set("t", 6);
     group.now.instant += 45 * SECOND;
@@ -125,7 +128,7 @@ fn a_change_of_topics_is_not_missed_if_its_records_could_not_be_written() {
 }
 
 #[test]
-fn an_answer_that_was_not_written_has_changed_nothing() {
+fn heartbeat_changes_nothing_until_its_records_are_applied() {
     let (mut group, ..) = pair();
     let before = group.group.describe();
     group.group.heartbeat(&joining("c", &["t"]), &group.topics, group.now).unwrap();
@@ -134,7 +137,7 @@ fn an_answer_that_was_not_written_has_changed_nothing() {
 }
 
 #[test]
-fn targets_are_computed_once_in_an_interval() {
+fn targets_are_computed_at_most_once_per_interval() {
     let mut group = TestGroup::new(&[("t", 4)]);
     group.beat(&joining("a", &["t"])).unwrap();
     let targets = |group: &TestGroup| group.group.describe().target_epoch;
@@ -147,19 +150,19 @@ fn targets_are_computed_once_in_an_interval() {
     assert_eq!(group.group.next_deadline(), Some(group.now.instant + SECOND / 4));
     group.pass(SECOND / 4);
     assert_eq!(targets(&group), first + 3);
-    // A clock that was set back does not make anybody wait for its old time.
+    // If the wall clock is set back, the group must not wait until it reaches the old time again.
     group.now.timestamp -= 1_000_000;
     group.beat(&joining("e", &["t"])).unwrap();
     assert_eq!(targets(&group), first + 4);
 }
 
 #[test]
-fn new_partitions_and_new_topics_are_shared_out() {
+fn added_partitions_and_recreated_topics_are_assigned() {
     let (mut group, ..) = pair();
     let epoch = group.group.describe().epoch;
     group.topics.set("other", 1);
     group.pass(SECOND);
-    assert_eq!(group.group.describe().epoch, epoch, "nobody subscribes to it");
+    assert_eq!(group.group.describe().epoch, epoch, "an unsubscribed topic must not bump the epoch");
     group.topics.set("t", 6);
     group.pass(SECOND);
     assert_eq!(group.group.describe().epoch, epoch + 1);
@@ -172,10 +175,10 @@ fn new_partitions_and_new_topics_are_shared_out() {
     let target: Vec<_> = description.members.iter().flat_map(|member| &member.target).collect();
     assert_eq!(target.len(), 2);
     let told = group.beat(&beating("a", group.epoch("a"))).unwrap().assignment;
-    assert_eq!(told, Some(BTreeSet::new()), "the old topic is gone, and has to be given up first");
+    assert_eq!(told, Some(BTreeSet::new()), "the partitions of the deleted topic must be revoked first");
 }
 
-/// Gives everything to the member that comes first in the alphabet, or last.
+/// An assignor that gives all partitions to the first member in id order, or to the last.
 #[derive(Debug)]
 struct ToOne {
     name: &'static str,
@@ -198,7 +201,7 @@ impl PartitionAssignor for ToOne {
 }
 
 #[test]
-fn the_assignor_that_most_members_ask_for_is_used() {
+fn assignor_requested_by_most_members_is_used() {
     let assignors: [Arc<dyn PartitionAssignor>; 3] = [
         Arc::new(Modulo),
         Arc::new(ToOne { name: "first", to_last: false }),
@@ -219,13 +222,13 @@ fn the_assignor_that_most_members_ask_for_is_used() {
     group.beat(&asking("c", "last")).unwrap();
     assert_eq!((target_sizes(&group), group.group.describe().assignor), (vec![0, 0, 4], "last".to_owned()));
     group.beat(&ConsumerHeartbeat { assignor: Some("first".to_owned()), ..beating("a", group.epoch("a")) }).unwrap();
-    assert_eq!(group.group.describe().assignor, "first", "as many for each");
+    assert_eq!(group.group.describe().assignor, "first", "a tie must go to the earlier configured assignor");
     group.beat(&asking("d", "last")).unwrap();
     assert_eq!(target_sizes(&group), [0, 0, 0, 4]);
 }
 
 #[test]
-fn a_pattern_stands_for_the_topics_that_there_are() {
+fn pattern_subscription_tracks_matching_topics() {
     let mut group = TestGroup::new(&[("orders-eu", 1), ("orders-us", 1), ("other", 1)]);
     let by_pattern = |member_id, pattern: &str| ConsumerHeartbeat {
         topics: None,
@@ -242,7 +245,7 @@ fn a_pattern_stands_for_the_topics_that_there_are() {
     assert_eq!(group.group.members_with_news(&group.topics), ["a"]);
     let assigned = group.beat(&beating("a", group.epoch("a"))).unwrap().assignment.unwrap();
     assert_eq!(assigned.len(), 3);
-    // Names and pattern together; an empty pattern is none.
+    // Names and a pattern can be combined. An empty pattern removes the pattern.
     let topics = Some(vec!["other".to_owned()]);
     group.beat(&ConsumerHeartbeat { topics: topics.clone(), ..beating("a", group.epoch("a")) }).unwrap();
     group.pass(SECOND);
@@ -257,18 +260,18 @@ fn a_pattern_stands_for_the_topics_that_there_are() {
 }
 
 #[test]
-fn a_pattern_that_came_with_the_log_is_looked_at_again() {
+fn replayed_pattern_is_resolved_again_after_restart() {
     let mut group = TestGroup::new(&[("t1", 1)]);
     let request = ConsumerHeartbeat { topics: None, pattern: Some("t.".to_owned()), ..joining("a", &[]) };
     group.beat(&request).unwrap();
-    group.topics = TestTopics::new(&[("t1", 1), ("t2", 1)]); // counts its versions anew
+    group.topics = TestTopics::new(&[("t1", 1), ("t2", 1)]); // the topics version starts again
     group.restart();
     group.pass(SECOND);
     assert_eq!(group.group.describe().members[0].target.len(), 2);
 }
 
 #[test]
-fn offsets_of_partitions_that_a_member_still_has_can_be_committed_late() {
+fn commit_with_an_older_epoch_is_accepted_for_partitions_owned_since_then() {
     let (mut group, of_a, of_b) = pair();
     let identity = |group: &TestGroup, member_id: &str, behind| MemberIdentity {
         member_id: member_id.to_owned(),
@@ -287,7 +290,7 @@ fn offsets_of_partitions_that_a_member_still_has_can_be_committed_late() {
     assert!(matches!(check(&group, &late, other), Err(Refusal::StaleMemberEpoch)));
     assert!(matches!(check(&group, &late, None), Err(Refusal::StaleMemberEpoch)));
     assert!(matches!(group.group.check_fetch(Some(&late)), Err(Refusal::StaleMemberEpoch)));
-    // The other got its partitions in its last epoch.
+    // `b` was assigned its partitions only in its latest epoch.
     assert!(matches!(check(&group, &identity(&group, "b", 1), other), Err(Refusal::StaleMemberEpoch)));
     let early = identity(&group, "a", -1);
     assert!(matches!(check(&group, &early, own), Err(Refusal::StaleMemberEpoch)));
@@ -301,7 +304,7 @@ fn offsets_of_partitions_that_a_member_still_has_can_be_committed_late() {
 }
 
 #[test]
-fn tombstones_leave_nothing() {
+fn group_tombstones_remove_all_state() {
     let mut group = TestGroup::new(&[("t", 4)]);
     group.write(vec![CoordinatorRecord::ConsumerGroup {
         group: "g".to_owned(),
@@ -317,7 +320,7 @@ fn tombstones_leave_nothing() {
 }
 
 #[test]
-fn the_record_of_an_old_version_is_forgotten_with_the_next_epoch() {
+fn legacy_partition_metadata_is_deleted_with_the_next_epoch() {
     let mut group = TestGroup::new(&[("t", 4)]);
     for record in [
         ConsumerGroupRecord::PartitionMetadata { is_there: true },
@@ -330,7 +333,7 @@ fn the_record_of_an_old_version_is_forgotten_with_the_next_epoch() {
 }
 
 #[test]
-fn the_next_first_member_need_not_wait() {
+fn first_member_of_an_emptied_group_is_assigned_immediately() {
     let mut group = TestGroup::new(&[("t", 4)]);
     for member_id in ["a", "b"] {
         assert_eq!(group.beat(&joining(member_id, &["t"])).unwrap().assignment.unwrap().len(), 4);

@@ -1,7 +1,8 @@
-//! Random stories that Kafka's own coordinator lived through: ours has to give the same answers and write the same records.
+//! Replay of random event sequences that were recorded from Kafka's coordinator. This coordinator must give the same
+//! responses and write the same records.
 //!
-//! `tests/kafka/ConsumerGroupStories.java` tells them. A line is an event (`topic`, `delete`, `now`, `beat`, `fence`), the
-//! answer to a heartbeat (`answer`, `refused`), or a record that follows from the event.
+//! `tests/kafka/ConsumerGroupStories.java` generates the traces. A line is an event (`topic`, `delete`, `now`, `beat`,
+//! `fence`), the response to a heartbeat (`answer`, `refused`), or a record that the event produces.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,7 +21,7 @@ use crate::group::record::{CoordinatorRecord, TopicIdPartition};
 use crate::sync::Arc;
 
 #[test]
-fn stories_end_as_with_kafka() {
+fn responses_and_records_match_kafka_traces() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.4.0-consumer-groups/stories.txt");
     let text = fs::read_to_string(path).unwrap();
     let mut lines: Vec<&str> = text.lines().collect();
@@ -48,7 +49,7 @@ impl Story {
         Story { title: title.to_owned(), group, topics: TestTopics::default(), start, now }
     }
 
-    /// Goes through the events up to the next story. `lines` are in reverse.
+    /// Replays the events up to the start of the next trace. `lines` is in reverse order.
     fn live(&mut self, lines: &mut Vec<&str>) {
         while let Some(line) = lines.pop_if(|line| !line.starts_with("story")) {
             let place = format!("{}, {line}, line {} from the end", self.title, lines.len());
@@ -95,7 +96,7 @@ impl Story {
         }
     }
 
-    /// The answer in the words of the story, and the records.
+    /// Sends the heartbeat that `words` describe. Returns the response in the trace's text format, and the records.
     fn beat(&mut self, words: &[&str]) -> (String, Vec<CoordinatorRecord>) {
         let [member_id, epoch, instance_id, timeout, topics, owned] = words[..] else { panic!("{words:?}") };
         let instance_id = some(instance_id);
@@ -134,7 +135,8 @@ impl Story {
         self.group.check_commit(member.as_ref(), false)?.check(Some(self::partition(partition)))
     }
 
-    /// Compares the records and applies them. Kafka leaves the order of members and partitions to hash maps.
+    /// Compares `records` with those in the trace, and applies them. Both are sorted first, because Kafka's order
+    /// depends on hash maps.
     fn check_records(&mut self, records: Vec<CoordinatorRecord>, lines: &mut Vec<&str>, place: &str) {
         let mut expected = Vec::new();
         while let Some(line) = lines.pop_if(|line| line.starts_with("record")) {
@@ -161,7 +163,7 @@ impl Story {
     }
 }
 
-/// `-` is nothing, `=` an empty list.
+/// Parses an optional field of a trace line. `-` means absent, and `=` means an empty list.
 fn some(word: &str) -> Option<&str> {
     Some(word).filter(|word| *word != "-")
 }
@@ -170,7 +172,7 @@ fn list(word: &str) -> impl Iterator<Item = &str> {
     word.split(',').filter(|item| *item != "=")
 }
 
-/// Last part of the topic's id, and number.
+/// Parses `topic:partition`, where `topic` is the low half of the topic id.
 fn partition(word: &str) -> TopicIdPartition {
     let (topic, partition) = word.split_once(':').unwrap();
     TopicIdPartition {
@@ -203,5 +205,5 @@ fn hex(digits: &str) -> Vec<u8> {
     pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
 }
 
-/// When the stories begin, in milliseconds.
+/// The timestamp at which each trace starts, in milliseconds.
 const START: i64 = 1_700_000_000_000;

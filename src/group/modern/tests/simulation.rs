@@ -1,5 +1,5 @@
-//! Members of a group with bad connections and long pauses: whatever happens, no partition is with two of them, and once it
-//! is over everybody gets what he is to have.
+//! A simulation of members with lost responses and long pauses. No partition may ever have two owners, and once the
+//! faults stop, every member must reach its target assignment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,38 +11,38 @@ use crate::group::modern::TopicsImage;
 use crate::group::modern::group_records::ConsumerGroupState;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, TopicIdPartition};
 
-/// A member, as it sees itself.
+/// The client-side state of a simulated member.
 #[derive(Debug, Default)]
 struct Client {
     member_id: String,
     instance_id: Option<String>,
-    /// 0: it has to join.
+    /// The member epoch, or 0 if the member must join.
     epoch: i32,
     topics: Vec<&'static str>,
-    /// What it reads from.
+    /// The partitions that the client is consuming.
     owned: BTreeSet<TopicIdPartition>,
-    /// What it was told to have.
+    /// The assignment from the last response that had one.
     granted: BTreeSet<TopicIdPartition>,
-    /// Whether the group may not know what it has said last.
+    /// Whether the next heartbeat must be a full one, because the coordinator may not have the client's latest state.
     must_say_all: bool,
-    /// Says that it has given up partitions, and goes on reading from them.
+    /// Injected bug: the client reports partitions as revoked but keeps consuming them.
     is_lying: bool,
 }
 
-/// What happens next.
+/// One step of the simulation.
 #[derive(Clone, Copy, Debug)]
 enum Event {
-    /// A client does a part of its work and beats; the answer can be lost.
+    /// A client applies its last assignment and sends a heartbeat. The response can be lost.
     Beat {
         client: usize,
         is_answer_lost: bool,
     },
-    /// A client leaves; a static one can come back as another.
+    /// A client leaves. A static member can leave temporarily and return under a new member id.
     Leave {
         client: usize,
         will_return: bool,
     },
-    /// A client wants other topics.
+    /// A client changes its subscription.
     Subscribe {
         client: usize,
         topics: usize,
@@ -50,11 +50,11 @@ enum Event {
     Pass {
         seconds: u64,
     },
-    /// The coordinator begins anew with what the log has, compacted or not.
+    /// The coordinator restarts and replays the log, optionally after compaction.
     Restart {
         is_compacted: bool,
     },
-    /// A topic gets one more partition, or is deleted and made again.
+    /// A topic gets one more partition. `Recreate` deletes a topic and creates it again.
     Grow {
         topic: usize,
     },
@@ -85,7 +85,7 @@ const SUBSCRIPTIONS: [&[&str]; 4] = [&["t0"], &["t0", "t1"], &["t1", "t2"], &["t
 struct World {
     group: TestGroup,
     clients: Vec<Client>,
-    /// Members that there have been, for new ids.
+    /// The number of member ids issued so far.
     births: usize,
 }
 
@@ -126,7 +126,8 @@ impl World {
     fn beat(&mut self, at: usize, is_answer_lost: bool) {
         let client = &mut self.clients[at];
         let has_news = client.owned != client.granted;
-        // What is to go goes first; what is new may be taken in the same step, as the group has seen to it that it is free.
+        // Revocation and new assignment can happen in one step, because the coordinator assigns only partitions that
+        // are free.
         if !client.is_lying {
             client.owned = client.granted.clone();
         }
@@ -163,10 +164,11 @@ impl World {
                     client.owned.extend(client.granted.iter().copied());
                 }
             }
-            // The join before was answered, and the answer lost: a new process would wait for the session to end.
+            // The previous join succeeded but its response was lost. A new process would wait for the session to
+            // expire.
             Err(Refusal::UnreleasedInstanceId) => {}
             Err(Refusal::FencedMemberEpoch | Refusal::UnknownMemberId) => self.clients[at].lose_everything(),
-            Err(refusal) => panic!("{refusal:?} to {request:?}"),
+            Err(refusal) => panic!("unexpected error {refusal:?} for {request:?}"),
         }
     }
 
@@ -192,8 +194,8 @@ impl World {
         assert_eq!(self.group.group.describe(), live);
     }
 
-    /// Whether no partition is with two members, neither by the records nor in truth. Whoever is not a member any more does
-    /// not count: it finds out with its next heartbeat, and its commits are refused.
+    /// Returns whether no partition has two owners, either in the group's records or among the clients. Clients that
+    /// are no longer members do not count: they find out with their next heartbeat, and their commits are rejected.
     fn is_sound(&self) -> bool {
         let mut seen = BTreeSet::new();
         let members = self.group.group.describe().members;
@@ -207,9 +209,9 @@ impl World {
         recorded && owned.all(|partition| read.insert(*partition))
     }
 
-    /// With good connections, everybody gets what he is to have.
+    /// Runs heartbeats without faults until every member should have its target assignment.
     fn settle(&mut self) {
-        self.group.pass(46 * SECOND); // whoever is gone is over by then
+        self.group.pass(46 * SECOND); // long enough for the sessions of departed members to expire
         for _ in 0..12 {
             (0..CLIENTS).for_each(|client| self.beat(client, false));
             self.group.pass(SECOND);
@@ -226,7 +228,7 @@ impl Client {
     }
 }
 
-/// Keeps the last record of each key, and may forget tombstones.
+/// Compacts the log: keeps only the last record of each key, and drops tombstones.
 fn compact(log: &mut Vec<ConsumerGroupRecord>) {
     let key = |record: &ConsumerGroupRecord| {
         let record = CoordinatorRecord::ConsumerGroup { group: "g".to_owned(), record: record.clone() };
@@ -245,7 +247,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_partition_is_with_two_members_and_everybody_gets_his(
+    fn partitions_never_have_two_owners_and_members_converge(
         events in prop::collection::vec(any_event(), 1..150),
     ) {
         let mut world = World::new();
@@ -269,7 +271,7 @@ proptest! {
 }
 
 #[test]
-fn a_member_that_keeps_what_it_gave_up_is_noticed() {
+fn simulation_detects_a_member_that_keeps_revoked_partitions() {
     let mut world = World::new();
     world.clients[3].is_lying = true;
     world.beat(3, false);

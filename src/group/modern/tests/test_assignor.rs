@@ -6,7 +6,8 @@ use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Partition p of a topic goes to subscriber p mod n, so that much moves when members come and go.
+/// An assignor that gives partition p of a topic to subscriber p mod n, so that many partitions move when the
+/// membership changes.
 #[derive(Debug)]
 pub(super) struct Modulo;
 

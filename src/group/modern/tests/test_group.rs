@@ -1,4 +1,4 @@
-//! A `consumer` group with a log, topics and a clock, for tests.
+//! A test harness for a KIP-848 group, with a fake log, fake topics and a fake clock.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,22 +14,22 @@ use crate::sync::{Arc, OnceLock};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// The time that members take at most to give up partitions.
+/// The rebalance timeout of test members: how long they may take to revoke partitions.
 pub(super) const REBALANCE: Duration = Duration::from_secs(20);
 
-/// A group whose records are written as they come.
+/// A KIP-848 group whose records are written synchronously to a fake log.
 #[derive(Debug)]
 pub(super) struct TestGroup {
     pub(super) config: Arc<ModernConfig>,
     pub(super) group: ModernGroup,
     pub(super) topics: TestTopics,
     pub(super) now: Now,
-    /// What is in the log.
+    /// All records written so far.
     pub(super) log: Vec<ConsumerGroupRecord>,
 }
 
 impl TestGroup {
-    /// An empty group, and topics with their numbers of partitions.
+    /// Creates an empty group. `topics` has the name and partition count of each topic.
     pub(super) fn new(topics: &[(&str, i32)]) -> Self {
         TestGroup::with_config(topics, ModernConfig::new(vec![Arc::new(Modulo)]))
     }
@@ -46,14 +46,14 @@ impl TestGroup {
         }
     }
 
-    /// Lets time pass, and does what is due then.
+    /// Advances the clock by `time`, and runs the timers that are then due.
     pub(super) fn pass(&mut self, time: Duration) {
         self.now.instant += time;
         self.now.timestamp += i64::try_from(time.as_millis()).unwrap();
         self.catch_up();
     }
 
-    /// Does what is due now.
+    /// Runs the due timers and applies topic changes, until nothing is left to do.
     pub(super) fn catch_up(&mut self) {
         while self.group.next_deadline().is_some_and(|deadline| deadline <= self.now.instant) {
             let records = self.group.due(&self.topics, self.now);
@@ -91,25 +91,25 @@ impl TestGroup {
         }
     }
 
-    /// Forgets everything but the log, and reads that.
+    /// Simulates a restart by rebuilding the group from the log.
     pub(super) fn restart(&mut self) {
         self.group = ModernGroup::new("g", Arc::clone(&self.config));
         self.log.iter().for_each(|record| self.group.apply(record.clone(), self.now));
     }
 
-    /// The epoch that the member has reached.
+    /// Returns the member's current epoch.
     pub(super) fn epoch(&self, member_id: &str) -> i32 {
         let members = self.group.describe().members;
         members.into_iter().find(|member| member.member_id == member_id).unwrap().epoch.unwrap()
     }
 
-    /// `t-0` for each partition.
+    /// Formats each partition as `t-0`, or as `gone` if its topic was deleted.
     pub(super) fn names(&self, partitions: &BTreeSet<TopicIdPartition>) -> Vec<String> {
         partitions.iter().map(|partition| self.topics.name_of(partition).unwrap_or("gone".to_owned())).collect()
     }
 }
 
-/// A new member that subscribes to these topics.
+/// Builds the heartbeat by which a new member joins and subscribes to `topics`.
 pub(super) fn joining(member_id: &str, topics: &[&str]) -> ConsumerHeartbeat {
     ConsumerHeartbeat {
         rebalance_timeout: Some(REBALANCE),
@@ -119,12 +119,12 @@ pub(super) fn joining(member_id: &str, topics: &[&str]) -> ConsumerHeartbeat {
     }
 }
 
-/// A new static member.
+/// Builds the heartbeat by which a new static member joins.
 pub(super) fn joining_as(instance_id: &str, member_id: &str, topics: &[&str]) -> ConsumerHeartbeat {
     ConsumerHeartbeat { instance_id: Some(instance_id.to_owned()), ..joining(member_id, topics) }
 }
 
-/// A member that is there and says nothing else.
+/// Builds a minimal heartbeat that changes nothing.
 pub(super) fn beating(member_id: &str, member_epoch: i32) -> ConsumerHeartbeat {
     ConsumerHeartbeat {
         member_id: member_id.to_owned(),
@@ -135,7 +135,7 @@ pub(super) fn beating(member_id: &str, member_epoch: i32) -> ConsumerHeartbeat {
     }
 }
 
-/// A member that says which partitions it has.
+/// Builds a heartbeat that reports the member's owned partitions.
 pub(super) fn owning(member_id: &str, member_epoch: i32, owned: &BTreeSet<TopicIdPartition>) -> ConsumerHeartbeat {
     ConsumerHeartbeat { owned: Some(owned.clone()), ..beating(member_id, member_epoch) }
 }

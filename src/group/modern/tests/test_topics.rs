@@ -8,7 +8,7 @@ use crate::group::modern::topics_image::{TopicImage, TopicsImage};
 use crate::group::record::TopicIdPartition;
 use crate::sync::Arc;
 
-/// Topics that exist in tests alone.
+/// An in-memory set of topics for tests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TestTopics {
     topics: BTreeMap<Arc<str>, TopicImage>,
@@ -22,12 +22,12 @@ impl TestTopics {
         image
     }
 
-    /// Creates a topic, which gets an id that none had before, or adds partitions to it.
+    /// Creates a topic with a new id, or sets the partition count of an existing one.
     pub(in crate::group::modern) fn set(&mut self, name: &str, partition_count: i32) {
         self.set_with_id(name, Uuid::from_u64_pair(0x1122, self.version + 1), partition_count);
     }
 
-    /// As [`set`](TestTopics::set), with the id that a new topic gets.
+    /// Like [`set`](TestTopics::set), but a new topic gets the id `id`.
     pub(in crate::group::modern) fn set_with_id(&mut self, name: &str, id: Uuid, partition_count: i32) {
         self.version += 1;
         self.topics.entry(name.into()).or_insert(TopicImage { id, partition_count }).partition_count = partition_count;
@@ -38,7 +38,7 @@ impl TestTopics {
         self.topics.remove(name);
     }
 
-    /// `t-0` for the partition, if its topic is there.
+    /// Formats a partition as `t-0`. Returns `None` if its topic does not exist.
     pub(in crate::group::modern) fn name_of(&self, partition: &TopicIdPartition) -> Option<String> {
         let (name, _) = self.topics.iter().find(|(_, topic)| topic.id == partition.topic_id)?;
         Some(format!("{name}-{}", partition.partition))

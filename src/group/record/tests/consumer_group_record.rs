@@ -1,4 +1,5 @@
-//! The bytes come from Kafka 4.4.0: `GroupCoordinatorRecordSerde` over what `GroupCoordinatorRecordHelpers` makes.
+//! Tests of the KIP-848 records. The expected bytes come from `GroupCoordinatorRecordHelpers` and
+//! `GroupCoordinatorRecordSerde` of Kafka 4.4.0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use crate::group::record::member_assignment::{MemberAssignment, MemberState, Top
 const GROUP_KEY: &str = "00 02 67 31";
 const MEMBER_KEY: &str = "00 02 67 31 00 03 6d 2d 31";
 
-/// The topic ids of the vectors.
+/// The topic ids in the test vectors.
 const TOPIC_1: &str = "00 11 22 33 44 55 66 77 88 99 aa bb cc dd ee 01";
 const TOPIC_2: &str = "00 11 22 33 44 55 66 77 88 99 aa bb cc dd ee 02";
 
@@ -59,7 +60,7 @@ fn assignment() -> MemberAssignment {
     }
 }
 
-/// Records as Kafka writes them: type, rest of the key, value.
+/// Returns the test vectors: each record with its type, the rest of its key, and its value as Kafka writes them.
 fn vectors() -> Vec<(ConsumerGroupRecord, i16, &'static str, String)> {
     let member_id = || "m-1".to_owned();
     let target = BTreeSet::from([partition(TOPIC_1, 0), partition(TOPIC_1, 2), partition(TOPIC_2, 1)]);
@@ -112,7 +113,7 @@ fn in_group(record: ConsumerGroupRecord) -> CoordinatorRecord {
 }
 
 #[test]
-fn records_have_the_bytes_that_kafka_gives_them() {
+fn record_encoding_matches_kafka() {
     for (record, record_type, key, value) in vectors() {
         let key = format!("00 {record_type:02x} {key}");
         assert_eq!(decoded(&key, &value), Ok(in_group(record.clone())), "{value}");
@@ -121,7 +122,7 @@ fn records_have_the_bytes_that_kafka_gives_them() {
 }
 
 #[test]
-fn a_tombstone_has_the_key_of_what_it_forgets() {
+fn tombstone_has_the_key_of_the_record_it_deletes() {
     let member_id = "m-1".to_owned();
     for (record, key) in [
         (ConsumerGroupRecord::Epoch(None), "00 03 00 02 67 31"),
@@ -144,7 +145,7 @@ fn a_tombstone_has_the_key_of_what_it_forgets() {
 }
 
 #[test]
-fn partition_metadata_is_noticed_and_cannot_be_written() {
+fn legacy_partition_metadata_decodes_but_cannot_be_encoded() {
     let value = format!("00 00 02 {TOPIC_1} 02 74 00 00 00 01 01 00 00");
     let record = in_group(ConsumerGroupRecord::PartitionMetadata { is_there: true });
     assert_eq!(decoded("00 04 00 02 67 31", &value), Ok(record.clone()));
@@ -153,8 +154,8 @@ fn partition_metadata_is_noticed_and_cannot_be_written() {
 }
 
 #[test]
-fn partitions_without_epochs_have_the_members() {
-    // As versions before 4.3 write it, and with a null and a short list of epochs.
+fn partitions_without_assignment_epochs_get_the_member_epoch() {
+    // The cases are: no tag (Kafka before 4.3), a null list of epochs, a list that is too short, and an unknown tag.
     for (tags, epoch) in [("00", 7), ("01 00 01 00", 7), ("01 00 05 02 00 00 00 03", 7), ("01 05 01 ff", 7)] {
         let value = format!("00 00 00 00 00 07 00 00 00 06 00 02 {TOPIC_1} 03 00 00 00 00 00 00 00 02 {tags} 01 00");
         let assigned = BTreeMap::from([(partition(TOPIC_1, 0), epoch), (partition(TOPIC_1, 2), epoch)]);
@@ -166,10 +167,10 @@ fn partitions_without_epochs_have_the_members() {
 }
 
 #[test]
-fn a_member_without_the_field_of_classic_members_is_one() {
+fn missing_classic_tag_decodes_as_an_empty_classic_member() {
     let value = "00 00 00 00 02 63 01 01 00 ff ff ff ff 00 00";
     let Ok(CoordinatorRecord::ConsumerGroup { record, .. }) = decoded(&format!("00 05 {MEMBER_KEY}"), value) else {
-        panic!("not read");
+        panic!("the member record must decode");
     };
     let ConsumerGroupRecord::Member { member: Some(member), .. } = record else { panic!("{record:?}") };
     assert_eq!(

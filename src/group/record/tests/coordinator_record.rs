@@ -8,7 +8,7 @@ use crate::group::record::error::{MalformedOffsets, Unwritable};
 use crate::primitive::Malformed;
 
 #[test]
-fn a_tombstone_has_no_value() {
+fn tombstone_has_a_null_value() {
     for (record, key) in [(commit_of(None), COMMIT_KEY), (group_of(None), GROUP_KEY)] {
         assert_eq!(encoded(&record), (bytes(key), None));
         assert_eq!(CoordinatorRecord::decode(&bytes(key), None), Ok(record));
@@ -19,7 +19,7 @@ fn a_tombstone_has_no_value() {
 }
 
 #[test]
-fn other_types_are_skipped_whatever_their_bytes() {
+fn unknown_record_types_are_skipped() {
     for record_type in [-1, 9, 17, 23, i16::MAX] {
         let mut key = record_type.to_be_bytes().to_vec();
         let skipped = CoordinatorRecord::Skipped { record_type };
@@ -33,7 +33,7 @@ fn other_types_are_skipped_whatever_their_bytes() {
 }
 
 #[test]
-fn known_types_of_unknown_versions_are_refused() {
+fn unknown_value_versions_are_rejected() {
     for (key, record_type) in [(COMMIT_KEY, 1), (GROUP_KEY, 2)] {
         for version in [-1, 5, i16::MIN, i16::MAX] {
             let mut value = version.to_be_bytes().to_vec();
@@ -45,7 +45,7 @@ fn known_types_of_unknown_versions_are_refused() {
 }
 
 #[test]
-fn bytes_after_the_end_are_refused() {
+fn trailing_bytes_are_rejected() {
     let trailing = Malformed::TrailingBytes { left: 1 };
     for (key, value) in [(COMMIT_KEY, COMMIT_V0), (COMMIT_KEY, COMMIT_V4), (GROUP_KEY, EMPTY_GROUP_V3)] {
         assert_eq!(decoded(&format!("{key} 00"), value), Err(MalformedOffsets::Key(trailing)));
@@ -54,7 +54,7 @@ fn bytes_after_the_end_are_refused() {
 }
 
 #[test]
-fn every_truncation_is_refused() {
+fn every_truncation_is_rejected() {
     let id = format!("{} {TOPIC_ID}", COMMIT_V4.strip_suffix(" 00").unwrap());
     let mut whole =
         [COMMIT_V0, COMMIT_V1, COMMIT_V3, COMMIT_V4, &id].map(|value| (bytes(COMMIT_KEY), bytes(value))).to_vec();
@@ -74,21 +74,21 @@ fn every_truncation_is_refused() {
 }
 
 #[test]
-fn an_announced_count_costs_nothing() {
+fn huge_declared_count_fails_without_allocating() {
     let huge = EMPTY_GROUP_V3.strip_suffix("00 00 00 00").unwrap().to_owned() + "7f ff ff ff";
     let malformed = Malformed::UnexpectedEnd { needed: 2, left: 0 };
     assert_eq!(decoded(GROUP_KEY, &huge), Err(MalformedOffsets::Value(malformed)));
 }
 
 #[test]
-fn text_that_is_not_utf_8_is_refused() {
+fn invalid_utf_8_is_rejected() {
     let not_utf8 = Malformed::NotUtf8;
     assert_eq!(decoded("00 02 00 02 c3 28", EMPTY_GROUP_V3), Err(MalformedOffsets::Key(not_utf8)));
     assert_eq!(decoded(COMMIT_KEY, &COMMIT_V0.replace("6d", "80")), Err(MalformedOffsets::Value(not_utf8)));
 }
 
 #[test]
-fn a_name_too_long_for_the_format_is_not_written() {
+fn overlong_string_fails_to_encode_and_leaves_buffers_unchanged() {
     let record = CoordinatorRecord::OffsetCommit {
         group: "g".to_owned(),
         topic: "t".to_owned(),
@@ -102,14 +102,14 @@ fn a_name_too_long_for_the_format_is_not_written() {
 }
 
 #[test]
-fn errors_name_the_part_and_the_numbers() {
+fn decode_errors_name_the_part_and_the_numbers() {
     let error = decoded("00 02 00 03 67 31", EMPTY_GROUP_V3).unwrap_err();
     assert_eq!(error.to_string(), "the key of an offsets record has 3 bytes needed where 2 are left");
     let error = decoded(COMMIT_KEY, "00 05").unwrap_err();
     assert_eq!(error.to_string(), "an offsets record of type 1 has a value of unknown version 5");
 }
 
-/// What can be read, and written at all, reads as the same again.
+/// Checks that a record that decodes and can be encoded round-trips.
 fn check_decoded(key: &[u8], value: Option<&[u8]>) {
     let Ok(record) = CoordinatorRecord::decode(key, value) else { return };
     let (mut key, mut value) = (Vec::new(), Vec::new());
@@ -118,12 +118,12 @@ fn check_decoded(key: &[u8], value: Option<&[u8]>) {
     }
 }
 
-/// The most that a record has in a batch beside key and value: lengths, attributes, timestamp and offset.
+/// The maximum bytes of a record in a batch besides key and value: lengths, attributes, timestamp and offset.
 const RECORD_OVERHEAD: usize = 37;
 
 proptest! {
     #[test]
-    fn records_make_the_round_trip(record in any_record()) {
+    fn records_round_trip_within_len_max(record in any_record()) {
         let (key, value) = encoded(&record);
         let len_in_batch = RECORD_OVERHEAD + key.len() + value.as_ref().map_or(0, Vec::len);
         prop_assert!(len_in_batch <= record.len_max());
@@ -131,7 +131,7 @@ proptest! {
     }
 
     #[test]
-    fn cut_records_are_refused(record in any_record(), cut in any::<prop::sample::Index>()) {
+    fn randomly_truncated_records_are_rejected(record in any_record(), cut in any::<prop::sample::Index>()) {
         let (key, value) = encoded(&record);
         prop_assert!(CoordinatorRecord::decode(&key[..cut.index(key.len())], value.as_deref()).is_err());
         if let Some(value) = value {
@@ -140,7 +140,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_byte_does_not_panic(
+    fn corrupted_byte_does_not_panic(
         record in any_record(),
         at in any::<prop::sample::Index>(),
         flip in 1..=u8::MAX,
@@ -164,7 +164,7 @@ proptest! {
         mut value in proptest::collection::vec(any::<u8>(), 0..200),
     ) {
         check_decoded(&key, Some(&value));
-        // The same with headers that lead into the bodies.
+        // Prefix valid record types and versions, so that decoding reaches the bodies.
         let key = [&[0, known][..], &key].concat();
         check_decoded(&key, None);
         value.splice(0..0, [0, version]);

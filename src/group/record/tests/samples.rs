@@ -1,4 +1,4 @@
-//! Records and their bytes, for tests.
+//! Sample records and their encodings, for tests.
 
 use crate::group::record::error::MalformedOffsets;
 use crate::group::record::group_metadata::MemberMetadata;
@@ -25,7 +25,7 @@ pub(in crate::group::record) fn bytes(hex: &str) -> Vec<u8> {
     hex.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect()
 }
 
-/// What the byte vectors of the tests say, as far as version 0 can say it.
+/// Returns the committed offset of the sample encodings, with only the fields of version 0.
 pub(in crate::group::record) fn committed() -> CommittedOffset {
     CommittedOffset {
         offset: 42,
@@ -76,7 +76,8 @@ pub(in crate::group::record) fn stable_group() -> GroupMetadata {
     }
 }
 
-/// The stable group in version `version`, by a writer of its own that goes by the table of the module page.
+/// Encodes the stable group in `version`, independently of the production encoder, following the table in the module
+/// documentation.
 pub(in crate::group::record) fn stable_group_bytes(version: i16) -> Vec<u8> {
     let group = stable_group();
     let member = &group.members[0];

@@ -1,4 +1,5 @@
-//! Records that Kafka has written, and what its own formatter says of them: `tests/kafka/ShareRecords.java` made the list.
+//! Tests against share group records that Kafka wrote, with the output of its formatter.
+//! `tests/kafka/ShareRecords.java` generated the fixture.
 
 use super::samples::bytes;
 use crate::group::record::CoordinatorRecord;
@@ -9,7 +10,7 @@ use crate::topic::id_text;
 
 const RECORDS: &str = include_str!("../../../../tests/fixtures/kafka-4.2.1-share-records.tsv");
 
-/// As Kafka's `ShareGroupMessageFormatter` prints it.
+/// Formats a record as Kafka's `ShareGroupMessageFormatter` does.
 fn text(group: &str, record: &ShareGroupRecord) -> String {
     let (record_type, data) = match record {
         ShareGroupRecord::Epoch(epoch) => {
@@ -43,13 +44,13 @@ fn topics_text(topics: &SharedTopics) -> String {
 }
 
 #[test]
-fn what_kafka_writes_is_read_and_written_field_by_field() {
+fn kafka_share_group_records_decode_and_encode_identically() {
     let mut counts = [0, 0];
     for line in RECORDS.lines().skip(1) {
         let [version, key, value, expected] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let (key, value) = (hex(key), (value != "-").then(|| hex(value)));
         if i16::from_be_bytes([key[0], key[1]]) < EPOCH {
-            continue; // one of `__share_group_state`
+            continue; // a record of `__share_group_state`
         }
         let read = CoordinatorRecord::decode(&key, value.as_deref()).unwrap();
         let CoordinatorRecord::ShareGroup { group, record } = &read else { panic!("{read:?}") };
@@ -69,9 +70,9 @@ fn hex(digits: &str) -> Vec<u8> {
     (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
 }
 
-/// What Kafka knows of members goes with the group, in its order: it could not load the partition otherwise.
+/// Kafka cannot load a partition in which a share group was deleted without tombstones for its membership records.
 #[test]
-fn records_of_members_are_forgotten_and_never_written() {
+fn membership_records_are_written_only_as_tombstones() {
     let member_id = Some("m".to_owned());
     for (record_type, member_id, key) in [
         (10, member_id.clone(), "00 0a 00 01 67 00 01 6d"),

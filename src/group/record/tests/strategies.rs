@@ -1,4 +1,4 @@
-//! Any records, for property tests.
+//! Proptest strategies for arbitrary records.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::group::record::consumer_member::ClassicMember;
 use crate::group::record::group_metadata::MemberMetadata;
 use crate::group::record::*;
 
-/// Any number but Kafka's sentinel, which has no `Some`.
+/// Generates an optional number. `Some(-1)` is excluded, because Kafka encodes `None` as -1.
 fn optional_i64() -> impl Strategy<Value = Option<i64>> {
     option::of(any::<i64>().prop_filter("the sentinel", |value| *value != -1))
 }
@@ -22,7 +22,7 @@ fn optional_i32() -> impl Strategy<Value = Option<i32>> {
 }
 
 prop_compose! {
-    /// Version 1 has no room for epoch and id, so that a commit has either those or an expire timestamp.
+    /// Version 1 has no leader epoch or topic id, so a commit has either those or an expire timestamp.
     fn any_committed()(
         (offset, commit_timestamp) in any::<(i64, i64)>(),
         metadata in ".{0,200}",
@@ -106,7 +106,7 @@ fn any_consumer_group_record() -> impl Strategy<Value = ConsumerGroupRecord> {
     ]
 }
 
-/// Of few topics, so that some have several.
+/// Generates a partition of one of three topics, so that some topics have several partitions.
 fn any_partition() -> impl Strategy<Value = TopicIdPartition> {
     (0..3_u128, any::<i32>())
         .prop_map(|(topic, partition)| TopicIdPartition { topic_id: Uuid::from_u128(topic << 100), partition })
