@@ -11,6 +11,7 @@ fn read_mode() -> thalweg::ReadMode {
 
 mod support;
 
+mod acknowledgements;
 mod admin;
 mod check;
 mod consumer;
