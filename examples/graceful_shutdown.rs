@@ -40,7 +40,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE, // the errors have been printed
         Err(error) => {
-            complain("start", &*error);
+            report_error("start", &*error);
             ExitCode::FAILURE
         }
     }
@@ -79,7 +79,7 @@ fn run() -> Result<bool> {
         ("close the broker", store.close().map_err(Into::into)),
     ];
     let failed = outcomes.into_iter().filter_map(|(what, outcome)| Some((what, outcome.err()?)));
-    Ok(failed.inspect(|(what, error)| complain(what, &**error)).count() == 0)
+    Ok(failed.inspect(|(what, error)| report_error(what, &**error)).count() == 0)
 }
 
 /// Opens the directory or the cluster named on the command line. The rest of the program works the same with both.
@@ -155,6 +155,6 @@ fn consume(consumer: &mut Consumer, stop: &AtomicBool) -> Result<()> {
     Ok(())
 }
 
-fn complain(what: &str, error: &(dyn Error + Send + Sync)) {
+fn report_error(what: &str, error: &(dyn Error + Send + Sync)) {
     let _ = writeln!(io::stderr(), "graceful_shutdown: {what}: {error}"); // a failure here cannot be reported
 }

@@ -30,7 +30,7 @@ pub(crate) trait Clock: fmt::Debug + Send + Sync {
 
     /// Returns an id for the origin of [`uptime`](Clock::uptime), if the system has one. Two processes can compare
     /// their uptime readings if their ids are equal.
-    fn boot(&self) -> Option<String>;
+    fn boot_id(&self) -> Option<String>;
 }
 
 /// Measures durations for statistics only. No behaviour depends on its readings.
@@ -82,7 +82,7 @@ impl Clock for SystemClock {
         Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
     }
 
-    /// Counts from the first call in this process, which is why [`boot`](Clock::boot) returns `None`.
+    /// Counts from the first call in this process, which is why [`boot_id`](Clock::boot_id) returns `None`.
     #[cfg(any(not(unix), thalweg_portable))]
     fn uptime(&self) -> Duration {
         static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
@@ -90,12 +90,12 @@ impl Clock for SystemClock {
     }
 
     #[cfg(any(not(unix), thalweg_portable))]
-    fn boot(&self) -> Option<String> {
+    fn boot_id(&self) -> Option<String> {
         None
     }
 
     #[cfg(all(unix, not(thalweg_portable)))]
-    fn boot(&self) -> Option<String> {
+    fn boot_id(&self) -> Option<String> {
         let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?; // exists only on Linux
         Some(id.trim().to_owned())
     }

@@ -18,10 +18,10 @@ mod messages;
 mod record_error;
 mod shorten;
 
-use exhausted::Lack;
+use exhausted::ExhaustedResource;
 pub use kind::ErrorKind;
 pub use record_error::RecordError;
-use shorten::{cut, cut_partition, cut_texts};
+use shorten::{shorten, shorten_strings, shorten_topic_name};
 
 /// The result of every fallible call of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -30,32 +30,32 @@ pub type Result<T> = std::result::Result<T, Error>;
 ///
 /// It has the size of a pointer and is cheap to clone. All records of a failed batch share one error.
 #[derive(Clone)]
-pub struct Error(Arc<Inner>);
+pub struct Error(Arc<ErrorInner>);
 
 #[derive(Clone)]
-struct Inner {
+struct ErrorInner {
     kind: ErrorKind,
     partition: Option<TopicPartition>,
     file: Option<PathBuf>,
     file_pos: Option<u64>,
     /// The file system resource that ran out, if that caused the error.
-    lack: Option<Lack>,
+    exhausted: Option<ExhaustedResource>,
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
 impl Error {
     /// Creates an error without a partition, file or source.
     pub(crate) fn new(mut kind: ErrorKind) -> Self {
-        cut_texts(&mut kind);
-        Error(Arc::new(Inner { kind, partition: None, file: None, file_pos: None, lack: None, source: None }))
+        shorten_strings(&mut kind);
+        Error(Arc::new(ErrorInner { kind, partition: None, file: None, file_pos: None, exhausted: None, source: None }))
     }
 
     /// Creates the error for a failed system call on `path`. Running out of space, inodes or quota becomes the
     /// retriable kind `StorageFull`, and the message names the exhausted resource.
     pub(crate) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
-        let lack = Lack::of(path, &source);
-        let kind = if lack.is_some() { ErrorKind::StorageFull } else { ErrorKind::Io { operation } };
-        Error::new(kind).with(|inner| inner.lack = lack).at_file(path).caused_by(source)
+        let exhausted = ExhaustedResource::from_io_error(path, &source);
+        let kind = if exhausted.is_some() { ErrorKind::StorageFull } else { ErrorKind::Io { operation } };
+        Error::new(kind).with(|inner| inner.exhausted = exhausted).at_file(path).caused_by(source)
     }
 
     pub(crate) fn illegal_argument(reason: impl Into<String>) -> Self {
@@ -78,7 +78,7 @@ impl Error {
 
     pub(crate) fn in_partition(self, partition: &TopicPartition) -> Self {
         let mut partition = partition.clone();
-        cut_partition(&mut partition);
+        shorten_topic_name(&mut partition);
         self.with(|inner| inner.partition = Some(partition))
     }
 
@@ -107,7 +107,7 @@ impl Error {
         self.0.source.as_deref().and_then(|source| (source as &dyn StdError).downcast_ref::<io::Error>())
     }
 
-    fn with(mut self, change: impl FnOnce(&mut Inner)) -> Self {
+    fn with(mut self, change: impl FnOnce(&mut ErrorInner)) -> Self {
         change(Arc::make_mut(&mut self.0));
         self
     }
@@ -147,7 +147,7 @@ impl Error {
             | ErrorKind::RetriableCommitFailed
             | ErrorKind::ConcurrentTransactions { .. }
             | ErrorKind::Cluster { is_retriable: true, .. } => true,
-            ErrorKind::Io { .. } => self.io_source().is_some_and(is_passing),
+            ErrorKind::Io { .. } => self.io_source().is_some_and(is_transient),
             _ => false,
         }
     }
@@ -222,25 +222,25 @@ impl Error {
 
 /// Returns whether an I/O error is transient: the call was interrupted or would block, or memory or file handles ran
 /// out.
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     // Windows: `ERROR_TOO_MANY_OPEN_FILES` and `ERROR_NO_SYSTEM_RESOURCES`. Unix: `ENFILE` and `EMFILE`. The lists must
     // be separate, because 23 means a bad sector on Windows.
-    const NO_HANDLES: [i32; 2] = if cfg!(windows) { [4, 1450] } else { [23, 24] };
-    let passing = [io::ErrorKind::Interrupted, io::ErrorKind::WouldBlock, io::ErrorKind::OutOfMemory];
-    passing.contains(&error.kind()) || error.raw_os_error().is_some_and(|code| NO_HANDLES.contains(&code))
+    const OUT_OF_HANDLES: [i32; 2] = if cfg!(windows) { [4, 1450] } else { [23, 24] };
+    let transient = [io::ErrorKind::Interrupted, io::ErrorKind::WouldBlock, io::ErrorKind::OutOfMemory];
+    transient.contains(&error.kind()) || error.raw_os_error().is_some_and(|code| OUT_OF_HANDLES.contains(&code))
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.lack {
-            Some(lack) => f.write_str(lack.text())?,
+        match self.0.exhausted {
+            Some(exhausted) => f.write_str(exhausted.message())?,
             None => self.0.kind.fmt(f)?,
         }
         if let Some(partition) = &self.0.partition {
             write!(f, ", partition {partition}")?;
         }
         if let Some(file) = &self.0.file {
-            write!(f, ", at {}", cut(&file.to_string_lossy()))?;
+            write!(f, ", at {}", shorten(&file.to_string_lossy()))?;
         }
         if let Some(file_pos) = self.0.file_pos {
             write!(f, ", byte {file_pos}")?;

@@ -2,60 +2,65 @@
 
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::group::decode_offsets_record;
-use crate::record::{Batch, Batches, HEADER_LEN, Inflater, RecordIter, Rules, assign, seal, validate};
+use crate::record::{
+    Batch, Batches, Decompressor, HEADER_LEN, RecordIter, ValidationRules, assign_offsets, update_crc, validate,
+};
 use crate::types::Compression;
 
 /// Maximum decompressed size of a batch, in bytes.
-const INFLATED_MAX: usize = 1 << 20;
+const DECOMPRESSED_MAX: usize = 1 << 20;
 
 /// Decodes `bytes` as record batches, and also validates them as a batch submitted by a client.
 pub fn batch(bytes: &[u8]) {
-    batches(bytes);
+    check_stored_batches(bytes);
     for config in [
         TopicConfig::new(),
         TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).compression_type(Compression::None),
         TopicConfig::new().compression_type(Compression::Lz4),
     ] {
-        clients_batch(bytes, &config);
+        check_client_batch(bytes, &config);
     }
 }
 
 /// Checks that a client batch that passes validation is stored as exactly one readable batch.
-fn clients_batch(bytes: &[u8], config: &TopicConfig) {
+fn check_client_batch(bytes: &[u8], config: &TopicConfig) {
     let mut bytes = bytes.to_vec();
-    let rules = Rules { inflated_max: INFLATED_MAX, ..Rules::of(config, 1_700_000_000_000) };
-    let mut inflater = Inflater::default();
+    let rules = ValidationRules {
+        decompressed_max: DECOMPRESSED_MAX,
+        ..ValidationRules::from_config(config, 1_700_000_000_000)
+    };
+    let mut inflater = Decompressor::default();
     let _ = validate(&mut bytes.clone(), &rules, &mut inflater);
     if bytes.len() < HEADER_LEN {
         return;
     }
     // Fix the base offset, length and checksum, which random input would almost never get right, so that deeper checks
     // run.
-    assign(&mut bytes, 0, 0);
+    assign_offsets(&mut bytes, 0, 0);
     let size = i32::try_from(bytes.len() - 12).unwrap_or(i32::MAX);
-    if let Some(place) = bytes.get_mut(8..12) {
-        place.copy_from_slice(&size.to_be_bytes());
+    if let Some(length_field) = bytes.get_mut(8..12) {
+        length_field.copy_from_slice(&size.to_be_bytes());
     }
-    seal(&mut bytes);
+    update_crc(&mut bytes);
     let Ok(rebuilt) = validate(&mut bytes, &rules, &mut inflater) else { return };
     let stored = rebuilt.unwrap_or(bytes);
     assert!(stored.len() <= rules.max_message_bytes);
     let batch = Batch::first(&stored).ok().flatten().expect("a validated batch has a valid header");
     assert_eq!((batch.size(), batch.verify_crc()), (stored.len(), Ok(())));
-    let area = batch.records_area(&mut inflater, INFLATED_MAX).expect("a validated batch can be decompressed");
+    let area = batch.records_area(&mut inflater, DECOMPRESSED_MAX).expect("a validated batch can be decompressed");
     assert_eq!(batch.check_records(area), Ok(()));
     assert!(RecordIter::new(batch, area).map(|record| record.offset()).eq(0..i64::from(batch.record_count())));
 }
 
 /// Decodes `bytes` as record batches, including all record headers. Every batch that passes the checks must iterate to
 /// its end.
-fn batches(bytes: &[u8]) {
-    let mut inflater = Inflater::default();
+fn check_stored_batches(bytes: &[u8]) {
+    let mut inflater = Decompressor::default();
     for batch in Batches::new(bytes) {
         let Ok((position, batch)) = batch else { return };
         assert_eq!(bytes.get(position..position + batch.size()), Some(batch.bytes()));
         let _ = batch.verify_crc();
-        let Ok(area) = batch.records_area(&mut inflater, INFLATED_MAX) else { continue };
+        let Ok(area) = batch.records_area(&mut inflater, DECOMPRESSED_MAX) else { continue };
         if batch.check_records(area).is_err() {
             continue;
         }

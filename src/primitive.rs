@@ -157,7 +157,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a non-nullable string.
     pub(crate) fn string(&mut self) -> Result<&'a str, Malformed> {
-        self.nullable_string()?.ok_or(NULL)
+        self.nullable_string()?.ok_or(UNEXPECTED_NULL)
     }
 
     pub(crate) fn nullable_string(&mut self) -> Result<Option<&'a str>, Malformed> {
@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
             Encoding::Classic => i64::from(self.i16()?),
             Encoding::Flexible => self.compact_len()?,
         };
-        match not_null(len)? {
+        match nullable_len(len)? {
             None => Ok(None),
             Some(len_too_long) if STRING_LEN_MAX < len_too_long => Err(Malformed::BadLength { len }),
             Some(len) => std::str::from_utf8(self.take(len)?).map(Some).map_err(|_| Malformed::NotUtf8),
@@ -174,23 +174,23 @@ impl<'a> Reader<'a> {
 
     /// Reads a non-nullable byte array.
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
-        self.nullable_bytes()?.ok_or(NULL)
+        self.nullable_bytes()?.ok_or(UNEXPECTED_NULL)
     }
 
     pub(crate) fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, Malformed> {
-        let len = self.long_len()?;
-        not_null(len)?.map(|len| self.take(len)).transpose()
+        let len = self.array_len()?;
+        nullable_len(len)?.map(|len| self.take(len)).transpose()
     }
 
     /// Reads the element count of a non-nullable array. The count is untrusted: do not preallocate for it, but read
     /// elements until all are read or one fails.
     pub(crate) fn array_count(&mut self) -> Result<usize, Malformed> {
-        self.nullable_array_count()?.ok_or(NULL)
+        self.nullable_array_count()?.ok_or(UNEXPECTED_NULL)
     }
 
     /// Like [`array_count`](Reader::array_count), for a nullable array.
     pub(crate) fn nullable_array_count(&mut self) -> Result<Option<usize>, Malformed> {
-        not_null(self.long_len()?)
+        nullable_len(self.array_len()?)
     }
 
     /// Reads the tagged fields at the end of a struct, and passes each tag with its bytes to `field`, which should
@@ -230,7 +230,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the length of a byte array or the count of an array. Returns -1 for null.
-    fn long_len(&mut self) -> Result<i64, Malformed> {
+    fn array_len(&mut self) -> Result<i64, Malformed> {
         match self.encoding {
             Encoding::Classic => self.i32().map(i64::from),
             Encoding::Flexible => self.compact_len(),
@@ -276,7 +276,7 @@ pub(crate) fn uuid_field(bytes: &[u8]) -> Result<[u8; 16], Malformed> {
 }
 
 /// Converts a decoded length: -1 becomes `None`, and any other negative length is an error.
-fn not_null(len: i64) -> Result<Option<usize>, Malformed> {
+fn nullable_len(len: i64) -> Result<Option<usize>, Malformed> {
     match len {
         -1 => Ok(None),
         _ => usize::try_from(len).map(Some).map_err(|_| Malformed::BadLength { len }),
@@ -284,7 +284,7 @@ fn not_null(len: i64) -> Result<Option<usize>, Malformed> {
 }
 
 /// The error for a null value in a non-nullable field.
-const NULL: Malformed = Malformed::BadLength { len: -1 };
+const UNEXPECTED_NULL: Malformed = Malformed::BadLength { len: -1 };
 
 /// Kafka's sentinel for "none".
 const NONE: i32 = -1;
@@ -335,7 +335,7 @@ impl<'v> Writer<'v> {
     }
 
     pub(crate) fn string(&mut self, value: &str) -> Result<(), TooLong> {
-        let len = within(value.len(), STRING_LEN_MAX)?;
+        let len = checked_len(value.len(), STRING_LEN_MAX)?;
         match self.encoding {
             // `checked_len` has verified that the length fits into an i16.
             Encoding::Classic => self.i16(len as i16),
@@ -371,7 +371,7 @@ impl<'v> Writer<'v> {
 
     /// Writes the element count of an array. The caller must write the elements next.
     pub(crate) fn array_count(&mut self, count: usize) -> Result<(), TooLong> {
-        let count = within(count, i32::MAX as usize)?;
+        let count = checked_len(count, i32::MAX as usize)?;
         match self.encoding {
             Encoding::Classic => self.i32(count.cast_signed()),
             Encoding::Flexible => self.uvarint(count + 1),
@@ -385,10 +385,10 @@ impl<'v> Writer<'v> {
         if self.encoding == Encoding::Classic {
             return Ok(());
         }
-        let count = within(tags.len(), i32::MAX as usize)?;
+        let count = checked_len(tags.len(), i32::MAX as usize)?;
         self.uvarint(count);
         for (tag, bytes) in tags {
-            let size = within(bytes.len(), i32::MAX as usize)?;
+            let size = checked_len(bytes.len(), i32::MAX as usize)?;
             self.uvarint(*tag);
             self.uvarint(size);
             self.out.extend_from_slice(bytes);
@@ -406,7 +406,7 @@ impl<'v> Writer<'v> {
 }
 
 /// Returns `len` as a `u32`, or an error if it exceeds `limit`, which is at most `i32::MAX`.
-fn within(len: usize, limit: usize) -> Result<u32, TooLong> {
+fn checked_len(len: usize, limit: usize) -> Result<u32, TooLong> {
     match u32::try_from(len) {
         Ok(fitting) if len <= limit => Ok(fitting),
         _ => Err(TooLong { len, limit }),
@@ -419,7 +419,7 @@ mod tests {
 
     use super::*;
 
-    fn written(encoding: Encoding, write: impl FnOnce(&mut Writer<'_>) -> Result<(), TooLong>) -> Vec<u8> {
+    fn encode_with(encoding: Encoding, write: impl FnOnce(&mut Writer<'_>) -> Result<(), TooLong>) -> Vec<u8> {
         let mut bytes = Vec::new();
         write(&mut Writer::new(&mut bytes, encoding)).unwrap();
         bytes
@@ -452,17 +452,17 @@ mod tests {
 
     #[test]
     fn null_and_empty_values_are_encoded_differently() {
-        assert_eq!(written(Encoding::Classic, |w| w.nullable_string(None)), [0xff, 0xff]);
-        assert_eq!(written(Encoding::Classic, |w| w.nullable_string(Some(""))), [0, 0]);
-        assert_eq!(written(Encoding::Flexible, |w| w.nullable_string(None)), [0]);
-        assert_eq!(written(Encoding::Flexible, |w| w.nullable_string(Some(""))), [1]);
-        assert_eq!(Reader::new(&[0xff, 0xff]).string(), Err(NULL));
-        assert_eq!(flexible(&[0]).string(), Err(NULL));
-        assert_eq!(flexible(&[0]).bytes(), Err(NULL));
-        assert_eq!(written(Encoding::Classic, |w| w.nullable_bytes(None)), [0xff; 4]);
-        assert_eq!(written(Encoding::Flexible, |w| w.nullable_bytes(None)), [0]);
-        assert_eq!(written(Encoding::Flexible, |w| w.nullable_bytes(Some(b""))), [1]);
-        assert_eq!(Reader::new(&[0xff; 4]).array_count(), Err(NULL));
+        assert_eq!(encode_with(Encoding::Classic, |w| w.nullable_string(None)), [0xff, 0xff]);
+        assert_eq!(encode_with(Encoding::Classic, |w| w.nullable_string(Some(""))), [0, 0]);
+        assert_eq!(encode_with(Encoding::Flexible, |w| w.nullable_string(None)), [0]);
+        assert_eq!(encode_with(Encoding::Flexible, |w| w.nullable_string(Some(""))), [1]);
+        assert_eq!(Reader::new(&[0xff, 0xff]).string(), Err(UNEXPECTED_NULL));
+        assert_eq!(flexible(&[0]).string(), Err(UNEXPECTED_NULL));
+        assert_eq!(flexible(&[0]).bytes(), Err(UNEXPECTED_NULL));
+        assert_eq!(encode_with(Encoding::Classic, |w| w.nullable_bytes(None)), [0xff; 4]);
+        assert_eq!(encode_with(Encoding::Flexible, |w| w.nullable_bytes(None)), [0]);
+        assert_eq!(encode_with(Encoding::Flexible, |w| w.nullable_bytes(Some(b""))), [1]);
+        assert_eq!(Reader::new(&[0xff; 4]).array_count(), Err(UNEXPECTED_NULL));
     }
 
     #[test]
@@ -481,19 +481,19 @@ mod tests {
     fn string_length_limit_is_32767_bytes() {
         let longest = "x".repeat(32767);
         for encoding in [Encoding::Classic, Encoding::Flexible] {
-            let bytes = written(encoding, |w| w.string(&longest));
+            let bytes = encode_with(encoding, |w| w.string(&longest));
             let mut reader = Reader::new(&bytes);
             reader.set_encoding(encoding);
             assert_eq!(reader.string(), Ok(longest.as_str()));
             let mut out = Vec::new();
-            let refused = Writer::new(&mut out, encoding).string(&format!("{longest}x"));
-            assert_eq!(refused, Err(TooLong { len: 32768, limit: 32767 }));
+            let rejected = Writer::new(&mut out, encoding).string(&format!("{longest}x"));
+            assert_eq!(rejected, Err(TooLong { len: 32768, limit: 32767 }));
         }
     }
 
     #[test]
     fn tagged_fields_must_ascend_and_are_dropped_in_classic_encoding() {
-        let bytes = written(Encoding::Flexible, |w| w.end_of_struct(&[(0, b"ab"), (7, b""), (u32::MAX, b"c")]));
+        let bytes = encode_with(Encoding::Flexible, |w| w.end_of_struct(&[(0, b"ab"), (7, b""), (u32::MAX, b"c")]));
         let mut seen = Vec::new();
         let mut reader = flexible(&bytes);
         let collected = reader.end_of_struct(|tag, bytes| {
@@ -506,7 +506,7 @@ mod tests {
         let out_of_order = |bytes| flexible(bytes).end_of_struct(|_, _| Ok(()));
         assert_eq!(out_of_order(&[2, 1, 0, 0, 0]), Err(Malformed::TagOrder { tag: 0 }));
         assert_eq!(out_of_order(&[2, 1, 0, 1, 0]), Err(Malformed::TagOrder { tag: 1 }));
-        assert!(written(Encoding::Classic, |w| w.end_of_struct(&[(0, b"ab")])).is_empty());
+        assert!(encode_with(Encoding::Classic, |w| w.end_of_struct(&[(0, b"ab")])).is_empty());
         Reader::new(&[]).end_of_struct(|_, _| Err(Malformed::NotUtf8)).unwrap();
     }
 
@@ -532,7 +532,7 @@ mod tests {
             is_flexible in any::<bool>(),
         ) {
             let encoding = if is_flexible { Encoding::Flexible } else { Encoding::Classic };
-            let bytes = written(encoding, |w| {
+            let bytes = encode_with(encoding, |w| {
                 w.string(&text)?;
                 w.nullable_string(nullable.as_deref())?;
                 w.bytes(&blob)?;

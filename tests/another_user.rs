@@ -16,31 +16,31 @@ use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBrok
 const DIRECTORY: &str = "THALWEG_TEST_DIRECTORY_OF_ANOTHER";
 
 /// The uid of `nobody`, a user that owns no files.
-const ANOTHER: u32 = 65534;
+const OTHER_UID: u32 = 65534;
 
 /// Returns the directory under test if this process is the child that runs as the other user.
-fn directory_of_another() -> Option<PathBuf> {
+fn child_directory() -> Option<PathBuf> {
     std::env::var_os(DIRECTORY).map(PathBuf::from)
 }
 
 /// Runs `test` again in a child process as the other user, on `directory`. Returns false if this process is not root.
 #[expect(clippy::print_stdout, reason = "reports a skipped test")]
-fn run_as_another(test: &str, directory: &Path) -> bool {
+fn run_as_other_user(test: &str, directory: &Path) -> bool {
     if rustix::process::geteuid().as_raw() != 0 {
         println!("skipped: only root can become another user");
         return false;
     }
-    let place = tempfile::tempdir().unwrap();
-    fs::set_permissions(place.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    let program = place.path().join("test");
+    let temp_dir = tempfile::tempdir().unwrap();
+    fs::set_permissions(temp_dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let program = temp_dir.path().join("test");
     // The other user may lack access to the build directory. The copy is made by `cp` because a program that is open
     // for writing cannot be executed, and a process spawned by another test could inherit that handle from this one.
     assert!(Command::new("cp").arg(std::env::current_exe().unwrap()).arg(&program).status().unwrap().success());
     let mut command = Command::new(program);
-    command.args(["--exact", test, "--nocapture"]).env(DIRECTORY, directory).uid(ANOTHER).gid(ANOTHER);
+    command.args(["--exact", test, "--nocapture"]).env(DIRECTORY, directory).uid(OTHER_UID).gid(OTHER_UID);
     let output = command.current_dir("/").output().unwrap();
-    let said = [output.stdout, output.stderr].map(|said| String::from_utf8_lossy(&said).into_owned()).concat();
-    assert!(output.status.success() && said.contains("1 passed"), "{said}");
+    let text = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
+    assert!(output.status.success() && text.contains("1 passed"), "{text}");
     true
 }
 
@@ -49,7 +49,7 @@ fn name() -> TopicPartition {
 }
 
 /// Creates a world-readable directory whose topic has `count` records of 100 kB.
-fn made_by_root(count: usize) -> tempfile::TempDir {
+fn create_as_root(count: usize) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let broker = Broker::open(dir.path().join("data")).unwrap();
@@ -65,33 +65,33 @@ fn made_by_root(count: usize) -> tempfile::TempDir {
 
 #[test]
 fn is_cached_is_false_when_kernel_hides_residency() {
-    let look = |directory: &Path| {
+    let is_cached = |directory: &Path| {
         let broker = ReadOnlyBroker::open(directory).unwrap();
         let partition = broker.partition(&name()).unwrap();
         partition.fetch(0, &FetchOptions::new().max_bytes(1)).unwrap();
         partition.is_cached(0, 1000).unwrap()
     };
-    if let Some(directory) = directory_of_another() {
-        return assert!(!look(&directory));
+    if let Some(directory) = child_directory() {
+        return assert!(!is_cached(&directory));
     }
-    let dir = made_by_root(3);
-    assert!(look(&dir.path().join("data")), "freshly written data should be cached");
-    run_as_another("is_cached_is_false_when_kernel_hides_residency", &dir.path().join("data"));
+    let dir = create_as_root(3);
+    assert!(is_cached(&dir.path().join("data")), "freshly written data should be cached");
+    run_as_other_user("is_cached_is_false_when_kernel_hides_residency", &dir.path().join("data"));
 }
 
 /// Makes the other user the owner of `path` and everything below it.
-fn give(path: &Path) {
-    std::os::unix::fs::lchown(path, Some(ANOTHER), Some(ANOTHER)).unwrap();
+fn chown_recursively(path: &Path) {
+    std::os::unix::fs::lchown(path, Some(OTHER_UID), Some(OTHER_UID)).unwrap();
     if path.is_dir() {
         for entry in fs::read_dir(path).unwrap() {
-            give(&entry.unwrap().path());
+            chown_recursively(&entry.unwrap().path());
         }
     }
 }
 
 #[test]
 fn open_reports_files_owned_by_another_user() {
-    if let Some(directory) = directory_of_another() {
+    if let Some(directory) = child_directory() {
         match Broker::open(directory) {
             Ok(broker) => {
                 let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -99,17 +99,17 @@ fn open_reports_files_owned_by_another_user() {
                 broker.partition(&name()).unwrap().delete_records(1).unwrap();
             }
             Err(error) => {
-                let said = error.to_string();
-                assert_eq!(fs::metadata(error.file().unwrap()).unwrap().uid(), 0, "{said}");
+                let text = error.to_string();
+                assert_eq!(fs::metadata(error.file().unwrap()).unwrap().uid(), 0, "{text}");
                 assert!(
-                    !error.is_retriable() && said.contains("belongs to user root") && said.contains("chown"),
-                    "{said}"
+                    !error.is_retriable() && text.contains("belongs to user root") && text.contains("chown"),
+                    "{text}"
                 );
             }
         }
         return;
     }
-    for (kept, is_replaced) in [
+    for (root_owned, is_replaced) in [
         ("", false),
         (".lock", false),
         ("t-0", false),
@@ -118,16 +118,16 @@ fn open_reports_files_owned_by_another_user() {
         ("thalweg.reserve", true),
         ("t.topic", true),
     ] {
-        let dir = made_by_root(3);
+        let dir = create_as_root(3);
         let data = dir.path().join("data");
-        give(&data);
-        std::os::unix::fs::chown(data.join(kept), Some(0), Some(0)).unwrap();
-        if !run_as_another("open_reports_files_owned_by_another_user", &data) {
+        chown_recursively(&data);
+        std::os::unix::fs::chown(data.join(root_owned), Some(0), Some(0)).unwrap();
+        if !run_as_other_user("open_reports_files_owned_by_another_user", &data) {
             return;
         }
         let broker = Broker::open(&data).unwrap();
-        assert!(is_replaced || broker.recovery().clean, "{kept}: {}", broker.recovery());
+        assert!(is_replaced || broker.recovery().clean, "{root_owned}: {}", broker.recovery());
         let end = broker.partition(&name()).unwrap().log_end().unwrap();
-        assert_eq!(end, if is_replaced { 4 } else { 3 }, "{kept}");
+        assert_eq!(end, if is_replaced { 4 } else { 3 }, "{root_owned}");
     }
 }

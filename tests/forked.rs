@@ -22,18 +22,18 @@ use thalweg::{
 /// Serializes the tests, because a child would inherit the locks that other tests hold.
 static PROCESS: Mutex<()> = Mutex::new(());
 
-fn alone() -> MutexGuard<'static, ()> {
+fn lock_process() -> MutexGuard<'static, ()> {
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Forks the process. Returns 0 in the child.
 fn fork() -> libc::pid_t {
-    // SAFETY: the child runs only the engine's code for forked processes, and exits in `end_child`.
+    // SAFETY: the child runs only the engine's code for forked processes, and exits in `run_child_and_exit`.
     unsafe { libc::fork() }
 }
 
 /// Runs `work` in the child, writes its result to the file `notes` for the parent, and exits.
-fn end_child(notes: &Path, work: impl FnOnce() -> String) -> ! {
+fn run_child_and_exit(notes: &Path, work: impl FnOnce() -> String) -> ! {
     // SAFETY: `alarm` takes only an integer. It kills a child that hangs.
     unsafe { libc::alarm(20) };
     let found = catch_unwind(AssertUnwindSafe(work)).unwrap_or("panicked".to_owned());
@@ -75,7 +75,7 @@ fn open(data: &Path) -> Clients {
 }
 
 /// Asserts that the parent's broker and clients work as if there had been no child.
-fn go_on(data: &Path, Clients { broker, producer, mut consumer, ack }: Clients) {
+fn assert_parent_unaffected(data: &Path, Clients { broker, producer, mut consumer, ack }: Clients) {
     assert!(matches!(Broker::open(data).unwrap_err().kind(), ErrorKind::DirectoryLocked { .. }));
     assert_eq!(ack.wait().unwrap().offset, 0);
     assert_eq!(producer.send(ProducerRecord::new("t", "after")).unwrap().wait().unwrap().offset, 1);
@@ -94,13 +94,13 @@ fn go_on(data: &Path, Clients { broker, producer, mut consumer, ack }: Clients) 
 /// Defends D18.
 #[test]
 fn dropping_clients_in_child_does_not_affect_parent() {
-    let _alone = alone();
+    let _guard = lock_process();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
     let clients = open(&data);
     let child = fork();
     if child == 0 {
-        end_child(&notes, move || {
+        run_child_and_exit(&notes, move || {
             let Clients { broker, producer, consumer, ack } = clients;
             drop(ack);
             drop(consumer);
@@ -110,28 +110,28 @@ fn dropping_clients_in_child_does_not_affect_parent() {
         });
     }
     assert_eq!(await_child(child, &notes), "dropped");
-    go_on(&data, clients);
+    assert_parent_unaffected(&data, clients);
 }
 
 /// Defends D18.
 #[test]
 fn calls_in_child_fail_with_advice_to_fork_first() {
-    let _alone = alone();
+    let _guard = lock_process();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
     let clients = open(&data);
     let partition = clients.broker.partition(&TopicPartition::new("t", 0)).unwrap();
     let child = fork();
     if child == 0 {
-        end_child(&notes, move || {
+        run_child_and_exit(&notes, move || {
             let Clients { broker, producer, mut consumer, ack } = clients;
             let mut wrong = String::new();
-            let mut expect = |what: &str, refusal: Option<Error>| {
-                let is_told = refusal.as_ref().is_some_and(|error| {
+            let mut expect = |what: &str, result: Option<Error>| {
+                let is_expected = result.as_ref().is_some_and(|error| {
                     matches!(error.kind(), ErrorKind::IllegalState { .. }) && error.to_string().contains("fork first")
                 });
-                if !is_told {
-                    wrong.push_str(&format!("{what}: {refusal:?}\n"));
+                if !is_expected {
+                    wrong.push_str(&format!("{what}: {result:?}\n"));
                 }
             };
             expect("wait_timeout", ack.wait_timeout(Duration::from_secs(30)).err());
@@ -156,27 +156,27 @@ fn calls_in_child_fail_with_advice_to_fork_first() {
         });
     }
     assert_eq!(await_child(child, &notes), "");
-    go_on(&data, clients);
+    assert_parent_unaffected(&data, clients);
 }
 
 /// As in a traditional daemon, the process that opened the directory exits immediately and its child lives on.
 #[test]
 fn child_that_drops_broker_does_not_keep_directory_locked() {
-    let _alone = alone();
+    let _guard = lock_process();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
     let (mut from_child, mut to_parent) = std::io::pipe().unwrap();
-    let (mut until_told, end) = std::io::pipe().unwrap();
+    let (mut wait_for_parent, end) = std::io::pipe().unwrap();
     let parent = fork();
     if parent == 0 {
-        end_child(&notes, || {
+        run_child_and_exit(&notes, || {
             let broker = std::mem::ManuallyDrop::new(Broker::open(&data).unwrap()); // this process exits without closing the broker
             if fork() == 0 {
-                end_child(&dir.path().join("child"), || {
+                run_child_and_exit(&dir.path().join("child"), || {
                     drop(end);
                     drop(std::mem::ManuallyDrop::into_inner(broker));
                     to_parent.write_all(b"!").unwrap();
-                    let _ = until_told.read(&mut [0]);
+                    let _ = wait_for_parent.read(&mut [0]);
                     String::new()
                 });
             }
@@ -192,30 +192,32 @@ fn child_that_drops_broker_does_not_keep_directory_locked() {
 
 #[test]
 fn child_can_read_through_read_only_broker() {
-    let _alone = alone();
+    let _guard = lock_process();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
     let clients = open(&data);
     let partition = ReadOnlyBroker::open(&data).unwrap().partition(&TopicPartition::new("t", 0)).unwrap();
     let child = fork();
     if child == 0 {
-        end_child(&notes, || partition.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap().len().to_string());
+        run_child_and_exit(&notes, || {
+            partition.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap().len().to_string()
+        });
     }
     assert_eq!(await_child(child, &notes), "1");
-    go_on(&data, clients);
+    assert_parent_unaffected(&data, clients);
 }
 
 /// A service opens the directory as root and drops privileges. The new user cannot access the directory by its path.
 #[test]
 fn broker_keeps_working_after_setuid() {
-    let _alone = alone();
+    let _guard = lock_process();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
     fs::write(&notes, "").unwrap();
     fs::set_permissions(&notes, fs::Permissions::from_mode(0o666)).unwrap();
     let child = fork();
     if child == 0 {
-        end_child(&notes, || {
+        run_child_and_exit(&notes, || {
             let Clients { broker: _broker, producer, .. } = open(&data);
             // SAFETY: `setuid` takes only an integer.
             if unsafe { libc::setuid(65_534) } != 0 {

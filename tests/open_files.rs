@@ -20,7 +20,7 @@ const FEW: usize = 8;
 /// Serializes the tests, which count the descriptors and maps of the process.
 static PROCESS: Mutex<()> = Mutex::new(());
 
-fn alone() -> MutexGuard<'static, ()> {
+fn lock_process() -> MutexGuard<'static, ()> {
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -29,7 +29,7 @@ fn memory_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
-fn few() -> BrokerConfig {
+fn small_limits() -> BrokerConfig {
     BrokerConfig::new().max_open_files(Some(FEW)).max_mapped_segments(FEW)
 }
 
@@ -91,9 +91,9 @@ fn config_of_topic() -> TopicConfig {
 
 #[test]
 fn many_partitions_stay_within_open_file_and_map_limits() {
-    let _alone = alone();
+    let _guard = lock_process();
     let dir = memory_dir();
-    let broker = Broker::open_with(dir.path(), few()).unwrap();
+    let broker = Broker::open_with(dir.path(), small_limits()).unwrap();
     broker.create_topic("t", PARTITIONS, config_of_topic()).unwrap();
     for round in 0..5 {
         append_to_all(&broker, round);
@@ -106,7 +106,7 @@ fn many_partitions_stay_within_open_file_and_map_limits() {
     broker.close().unwrap();
     assert_eq!(handles(dir.path()), 0);
 
-    let broker = Broker::open_with(dir.path(), few()).unwrap();
+    let broker = Broker::open_with(dir.path(), small_limits()).unwrap();
     for _ in 0..3 {
         read_all(&broker, 5);
         assert!(maps(dir.path()) <= 2 * FEW, "{} maps", maps(dir.path()));
@@ -124,16 +124,16 @@ fn many_partitions_stay_within_open_file_and_map_limits() {
 
 #[test]
 fn slices_outlive_evicted_maps() {
-    let _alone = alone();
+    let _guard = lock_process();
     let dir = memory_dir();
-    let broker = Broker::open_with(dir.path(), few()).unwrap();
+    let broker = Broker::open_with(dir.path(), small_limits()).unwrap();
     broker.create_topic("t", PARTITIONS, config_of_topic()).unwrap();
     for round in 0..3 {
         append_to_all(&broker, round);
     }
     broker.close().unwrap();
 
-    let broker = Broker::open_with(dir.path(), few()).unwrap();
+    let broker = Broker::open_with(dir.path(), small_limits()).unwrap();
     let held: Vec<_> = (0..PARTITIONS).map(|partition| fetch(&broker, partition)).collect();
     let bytes: Vec<Vec<u8>> = held.iter().map(|fetched| fetched.slices().flatten().collect()).collect();
     read_all(&broker, 3);
@@ -154,9 +154,9 @@ fn slices_outlive_evicted_maps() {
 /// In `pread` mode, reads need descriptors too, but at most as many as writes.
 #[test]
 fn pread_mode_stays_within_open_file_limit() {
-    let _alone = alone();
+    let _guard = lock_process();
     let dir = memory_dir();
-    let config = || few().max_mapped_segments(1024).read_mode(ReadMode::Pread);
+    let config = || small_limits().max_mapped_segments(1024).read_mode(ReadMode::Pread);
     let broker = Broker::open_with(dir.path(), config()).unwrap();
     broker.create_topic("t", PARTITIONS, config_of_topic()).unwrap();
     for round in 0..3 {
@@ -189,18 +189,18 @@ fn pread_mode_stays_within_open_file_limit() {
 }
 
 /// Lowers a resource limit of the process until it is dropped.
-struct Limited(Resource, Rlimit);
+struct RlimitGuard(Resource, Rlimit);
 
-impl Limited {
+impl RlimitGuard {
     fn to(resource: Resource, limit: u64) -> Self {
         let before = getrlimit(resource);
         let limited = Rlimit { current: Some(limit), maximum: before.maximum };
         setrlimit(resource, limited).unwrap();
-        Limited(resource, before)
+        RlimitGuard(resource, before)
     }
 }
 
-impl Drop for Limited {
+impl Drop for RlimitGuard {
     fn drop(&mut self) {
         let _ = setrlimit(self.0, Rlimit { current: self.1.current, maximum: self.1.maximum });
     }
@@ -209,11 +209,11 @@ impl Drop for Limited {
 /// An address space limit makes large maps fail, as all maps do when a process has too many.
 #[test]
 fn reads_fall_back_to_pread_when_mmap_fails() {
-    let _alone = alone();
+    let _guard = lock_process();
     let dir = memory_dir();
-    let broker = Broker::open_with(dir.path(), few()).unwrap();
+    let broker = Broker::open_with(dir.path(), small_limits()).unwrap();
     let pages: u64 = fs::read_to_string("/proc/self/statm").unwrap().split(' ').next().unwrap().parse().unwrap();
-    let limited = Limited::to(Resource::As, pages * rustix::param::page_size() as u64 + (2000 << 20)); // leaves space for thread stacks
+    let limited = RlimitGuard::to(Resource::As, pages * rustix::param::page_size() as u64 + (2000 << 20)); // leaves space for thread stacks
     broker
         .create_topic("t", PARTITIONS, TopicConfig::new().durability(Durability::Os).segment_bytes((1 << 31) - 1))
         .unwrap();
@@ -241,8 +241,8 @@ fn many_partitions_work_under_low_nofile_limit_with_pread() {
 }
 
 fn many_partitions(mode: ReadMode) {
-    let _alone = alone();
-    let _limited = Limited::to(Resource::Nofile, 64);
+    let _guard = lock_process();
+    let _limited = RlimitGuard::to(Resource::Nofile, 64);
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), BrokerConfig::new().read_mode(mode)).unwrap(); // uses a quarter of the limit, but at least 16
     broker.create_topic("t", PARTITIONS, config_of_topic().durability(Durability::Interval)).unwrap();

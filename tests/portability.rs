@@ -104,13 +104,13 @@ fn offsets(broker: &Broker) -> Vec<Offset> {
     let (mut found, mut next) = (Vec::new(), partition.log_start().unwrap());
     while next < partition.high_watermark().unwrap() {
         let fetched = fetch(broker, "t", next);
-        found.extend(checked(&fetched));
+        found.extend(checked_offsets(&fetched));
         next = fetched.next_offset();
     }
     found
 }
 
-fn checked(fetched: &Fetched) -> Vec<Offset> {
+fn checked_offsets(fetched: &Fetched) -> Vec<Offset> {
     let records = fetched.decode(true).unwrap();
     for record in records.iter() {
         assert_eq!(record.value().unwrap(), record.offset().to_be_bytes());
@@ -122,7 +122,7 @@ fn names(dir: &Path) -> Vec<String> {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
-fn assert_tidy(dir: &Path) {
+fn assert_no_temporary_files(dir: &Path) {
     let mut left = [names(dir), names(&dir.join("t-0"))].concat();
     left.retain(|name| ["-delete", ".deleted", ".cleaned", ".swap"].iter().any(|end| name.ends_with(end)));
     assert!(left.is_empty(), "{left:?}");
@@ -153,7 +153,7 @@ fn change_under_a_reader(broker: &Broker, backup: &Path) -> Fetched {
     assert!(left.len() < 30 && left.ends_with(&[55, 56, 57, 58, 59]), "{left:?}");
     broker.alter_topic("t", config).unwrap();
     broker.partition(&TopicPartition::new("t", 0)).unwrap().delete_records(58).unwrap();
-    assert_eq!(checked(&held), [0, 1, 2]);
+    assert_eq!(checked_offsets(&held), [0, 1, 2]);
     held
 }
 
@@ -179,7 +179,7 @@ fn crash_with_open_readers_leaves_no_temporary_files() {
         let broker = Broker::open(dir.path().join(name)).unwrap();
         assert_eq!(offsets(&broker), Vec::from_iter(start..60), "{name}");
         broker.close().unwrap();
-        assert_tidy(&dir.path().join(name));
+        assert_no_temporary_files(&dir.path().join(name));
     }
 }
 
@@ -203,8 +203,8 @@ fn torn_tail_is_truncated_after_simulated_kill() {
 #[test]
 fn non_portable_topic_names_and_second_broker_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let is_asked_for = cfg!(not(any(windows, target_vendor = "apple")));
-    let broker = Broker::open_with(dir.path(), BrokerConfig::new().portable_topic_names(is_asked_for)).unwrap();
+    let needs_opt_in = cfg!(not(any(windows, target_vendor = "apple")));
+    let broker = Broker::open_with(dir.path(), BrokerConfig::new().portable_topic_names(needs_opt_in)).unwrap();
     broker.create_topic("Orders", 1, TopicConfig::new()).unwrap();
     for name in ["con", "AUX", "nul.x", "com1", "x.", "orders", "__Consumer_Offsets", "a:b", "a\\b", "a ", ""] {
         let error = broker.create_topic(name, 1, TopicConfig::new()).unwrap_err();
@@ -247,7 +247,7 @@ fn read_only_broker_needs_no_write_permission() {
     permissions.set_readonly(true);
     fs::set_permissions(&log, permissions).unwrap();
     let partition = ReadOnlyBroker::open(dir.path()).unwrap().partition(&TopicPartition::new("t", 0)).unwrap();
-    assert_eq!(checked(&partition.fetch(0, &FetchOptions::new()).unwrap()), [0]);
+    assert_eq!(checked_offsets(&partition.fetch(0, &FetchOptions::new()).unwrap()), [0]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use thalweg::{
 };
 
 /// An allocator that counts the allocations of each thread.
-struct Counting;
+struct CountingAllocator;
 
 thread_local! {
     static ALLOCATED: Cell<Allocated> = const { Cell::new(Allocated { times: 0, bytes: 0 }) };
@@ -40,7 +40,7 @@ fn count(bytes: usize) {
 
 #[expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
 // SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
         // SAFETY: the caller upholds the contract of `alloc`.
@@ -66,7 +66,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Returns the allocations that `work` makes on this thread.
 fn allocated_by(work: impl FnOnce()) -> Allocated {
@@ -80,7 +80,7 @@ const NOTHING: Allocated = Allocated { times: 0, bytes: 0 };
 
 /// The totals of a scan.
 #[derive(Debug, Default, PartialEq)]
-struct Seen {
+struct ScanTotals {
     records: usize,
     bytes: usize,
     headers: usize,
@@ -88,10 +88,10 @@ struct Seen {
 }
 
 /// Reads a whole partition with `Fetched::decode`.
-fn scan(partition: &Partition, max_bytes: usize) -> Seen {
+fn scan(partition: &Partition, max_bytes: usize) -> ScanTotals {
     let options = FetchOptions::new().max_bytes(max_bytes);
     let (end, mut offset) = (partition.high_watermark().unwrap(), partition.log_start().unwrap());
-    let mut seen = Seen::default();
+    let mut seen = ScanTotals::default();
     while offset < end {
         let records = partition.fetch(offset, &options).unwrap().decode(true).unwrap();
         seen.fetches += 1;
@@ -110,10 +110,10 @@ fn scan(partition: &Partition, max_bytes: usize) -> Seen {
 }
 
 /// Reads a whole partition with `Fetched::batches`.
-fn scan_batches(partition: &Partition, max_bytes: usize) -> Seen {
+fn scan_batches(partition: &Partition, max_bytes: usize) -> ScanTotals {
     let options = FetchOptions::new().max_bytes(max_bytes);
     let (end, mut offset) = (partition.high_watermark().unwrap(), partition.log_start().unwrap());
-    let mut seen = Seen::default();
+    let mut seen = ScanTotals::default();
     while offset < end {
         let fetched = partition.fetch(offset, &options).unwrap();
         seen.fetches += 1;
@@ -178,7 +178,7 @@ fn reading_uncompressed_batches_allocates_nothing() {
             for _ in 0..6 {
                 let seen = scan(&topic.partition, max_bytes);
                 fetches += seen.fetches;
-                assert_eq!(Seen { fetches: expected.fetches, ..seen }, expected);
+                assert_eq!(ScanTotals { fetches: expected.fetches, ..seen }, expected);
             }
         });
         assert_eq!(allocated, NOTHING, "in fetches of {max_bytes} bytes");
@@ -253,7 +253,7 @@ fn codecs() -> impl Iterator<Item = Compression> {
 fn decompression_reuses_pooled_buffers() {
     for compression in codecs() {
         let topic = topic(compression);
-        let mut seen = Seen::default();
+        let mut seen = ScanTotals::default();
         for max_bytes in [8 << 10, 1 << 20] {
             scan(&topic.partition, max_bytes);
             let allocated = allocated_by(|| seen = scan(&topic.partition, max_bytes));
@@ -266,9 +266,9 @@ fn decompression_reuses_pooled_buffers() {
                 "{compression}: {allocated:?} for {} decompressed bytes",
                 seen.bytes
             );
-            let mut in_batches = Seen::default();
+            let mut in_batches = ScanTotals::default();
             let allocated = allocated_by(|| in_batches = scan_batches(&topic.partition, max_bytes));
-            assert_eq!(Seen { fetches: seen.fetches, ..in_batches }, seen);
+            assert_eq!(ScanTotals { fetches: seen.fetches, ..in_batches }, seen);
             assert!(
                 allocated.times <= seen.fetches && allocated.bytes < seen.bytes / 100,
                 "{compression}: {allocated:?}"
@@ -278,7 +278,7 @@ fn decompression_reuses_pooled_buffers() {
 }
 
 /// The most bytes that one decode decompresses, unless its first batch alone is larger.
-const INFLATED_PER_DECODE: usize = 4 << 20;
+const DECOMPRESSED_PER_DECODE: usize = 4 << 20;
 
 /// Creates a topic with `count` compressed batches, each of which holds one value of `size` zeros.
 fn bombs(compression: Compression, count: usize, size: usize) -> Topic {
@@ -308,9 +308,9 @@ fn decode_of_many_highly_compressed_batches_stops_at_size_limit() {
         let mut decoded = None;
         let allocated = allocated_by(|| decoded = Some(fetched.decode(true).unwrap()));
         let records = decoded.unwrap();
-        let most = INFLATED_PER_DECODE / SIZE;
+        let most = DECOMPRESSED_PER_DECODE / SIZE;
         assert!((most - 2..most).contains(&records.len()), "{compression}: {}", records.len());
-        assert!(allocated.bytes < 4 * INFLATED_PER_DECODE, "{compression}: {allocated:?}"); // includes buffer growth
+        assert!(allocated.bytes < 4 * DECOMPRESSED_PER_DECODE, "{compression}: {allocated:?}"); // includes buffer growth
         assert_eq!(records.next_offset(), records.len() as i64);
 
         let rest = topic.partition.fetch(records.next_offset(), &FetchOptions::new()).unwrap().decode(true).unwrap();
@@ -326,7 +326,7 @@ fn decode_of_many_highly_compressed_batches_stops_at_size_limit() {
 #[test]
 fn first_batch_is_decoded_even_above_size_limit() {
     for compression in codecs() {
-        let topic = bombs(compression, 3, INFLATED_PER_DECODE + 1);
+        let topic = bombs(compression, 3, DECOMPRESSED_PER_DECODE + 1);
         for offset in 0..3 {
             let fetched = topic.partition.fetch(offset, &FetchOptions::new().max_bytes(1 << 20)).unwrap();
             let records = fetched.decode(true).unwrap();
@@ -363,9 +363,9 @@ fn serializing_adds_no_allocations() {
         raw.flush().unwrap();
         typed.flush().unwrap();
     }
-    let (in_bytes, in_types) = (allocated_by(send_raw), allocated_by(send_typed));
-    assert_eq!(in_types, in_bytes);
-    assert!(in_types.times < 100, "{in_types:?} for a thousand records");
+    let (raw_allocations, typed_allocations) = (allocated_by(send_raw), allocated_by(send_typed));
+    assert_eq!(typed_allocations, raw_allocations);
+    assert!(typed_allocations.times < 100, "{typed_allocations:?} for a thousand records");
 }
 
 /// With borrowing deserializers, a typed consumer needs a few more allocations per poll than a raw one, and none per
@@ -383,21 +383,24 @@ fn deserializing_allocates_per_poll_not_per_record() {
     let mut raw = consumer();
     let mut typed: typed::Consumer<str, [u8]> = typed::Consumer::new(consumer(), StringDeserializer, BytesDeserializer);
     let (mut bytes, mut polls) = (0, 0);
-    let in_bytes = allocated_by(|| {
+    let raw_allocations = allocated_by(|| {
         while let Some(records) = Some(raw.poll(Duration::ZERO).unwrap()).filter(|records| !records.is_empty()) {
             polls += 1;
             bytes += records.iter().map(|record| record.value().map_or(0, <[u8]>::len)).sum::<usize>();
         }
     });
     assert!(bytes == RECORDS * VALUE.len() && polls <= RECORDS / 250, "{polls} polls");
-    let in_types = allocated_by(|| {
+    let typed_allocations = allocated_by(|| {
         while let Some(records) = Some(typed.poll(Duration::ZERO).unwrap()).filter(|records| !records.is_empty()) {
             bytes -= records.iter().map(|record| record.value().map_or(0, <[u8]>::len)).sum::<usize>();
             assert!(records.iter().all(|record| record.key().is_none_or(|key| key == "key")));
         }
     });
     assert_eq!(bytes, 0);
-    assert!(in_types.times <= in_bytes.times + PER_POLL * (polls + 1), "{in_types:?} for {polls} polls, {in_bytes:?}");
+    assert!(
+        typed_allocations.times <= raw_allocations.times + PER_POLL * (polls + 1),
+        "{typed_allocations:?} for {polls} polls, {raw_allocations:?}"
+    );
 }
 
 /// The number of records that the producer test sends.
@@ -456,10 +459,11 @@ fn send_and_wait_allocates_a_bounded_amount_per_batch() {
     assert!(many.bytes <= 10_000 * 1000, "{many:?}");
 
     // Wait for each of a thousand records in one batch.
-    let patient = broker.producer(ProducerConfig::new().batch_size(1 << 20).linger(Duration::from_secs(3600))).unwrap();
+    let long_linger =
+        broker.producer(ProducerConfig::new().batch_size(1 << 20).linger(Duration::from_secs(3600))).unwrap();
     let mut acks = Vec::with_capacity(1000);
     let round = |acks: &mut Vec<thalweg::Ack>| {
-        acks.extend((0..1000).map(|_| patient.send(ProducerRecord::new("t", &VALUE)).unwrap()));
+        acks.extend((0..1000).map(|_| long_linger.send(ProducerRecord::new("t", &VALUE)).unwrap()));
         for ack in acks.drain(..) {
             drop(ack.wait().unwrap());
         }

@@ -36,7 +36,7 @@ const COUNT: usize = 1_500_000;
 const SIZE: usize = 300;
 
 /// The number of records in one of the mirror's 32 MiB transactions.
-const TRANSACTION: usize = (32 << 20) / SIZE;
+const RECORDS_PER_TRANSACTION: usize = (32 << 20) / SIZE;
 
 fn main() {
     if std::env::args().any(|argument| argument == "--test") {
@@ -46,15 +46,15 @@ fn main() {
     println!("records per second ({SIZE} bytes each), median of {ROUNDS} rounds of {COUNT}\n");
     println!("{:<44} {:>10} {:>10} {:>7}", "", "thalweg", "rdkafka", "ratio");
     compare("handed over by a mirror", |round| mirror(&kafka, round), |round| transactions(&kafka, round));
-    compare("sent by a producer", |round| send(&kafka, round), |round| send_alone(&kafka, round));
-    compare("polled by a consumer", |_| poll(&kafka), |_| poll_alone(&kafka));
+    compare("sent by a producer", |round| send(&kafka, round), |round| send_with_rdkafka(&kafka, round));
+    compare("polled by a consumer", |_| poll(&kafka), |_| poll_with_rdkafka(&kafka));
     println!("\n{:<44} {:>10} {:>10} {:>7}", "", "mirrored", "alone", "ratio");
     compare("sent to a broker, the cluster is away", |_| local(true), |_| local(false));
 }
 
 fn compare(what: &str, mut ours: impl FnMut(usize) -> Duration, mut others: impl FnMut(usize) -> Duration) {
-    let wanted = std::env::args().skip(1).find(|argument| !argument.starts_with("--"));
-    if wanted.is_some_and(|wanted| !what.contains(&wanted)) {
+    let filter = std::env::args().skip(1).find(|argument| !argument.starts_with("--"));
+    if filter.is_some_and(|filter| !what.contains(&filter)) {
         return;
     }
     let mut times = [Vec::new(), Vec::new()];
@@ -130,9 +130,9 @@ fn transactions(kafka: &Kafka, round: usize) -> Duration {
     time(|| {
         let producer: BaseProducer = client(kafka).set("transactional.id", &id).create().unwrap();
         producer.init_transactions(Duration::from_secs(30)).unwrap();
-        for first in (0..COUNT).step_by(TRANSACTION) {
+        for first in (0..COUNT).step_by(RECORDS_PER_TRANSACTION) {
             producer.begin_transaction().unwrap();
-            send_all(&producer, &topic, first..(first + TRANSACTION).min(COUNT));
+            send_all(&producer, &topic, first..(first + RECORDS_PER_TRANSACTION).min(COUNT));
             producer.commit_transaction(Duration::from_secs(30)).unwrap();
         }
     })
@@ -152,7 +152,7 @@ fn send(kafka: &Kafka, round: usize) -> Duration {
     })
 }
 
-fn send_alone(kafka: &Kafka, round: usize) -> Duration {
+fn send_with_rdkafka(kafka: &Kafka, round: usize) -> Duration {
     let topic = format!("sent-alone-{round}");
     kafka.create(&topic, 1, &[]);
     time(|| {
@@ -176,7 +176,7 @@ fn poll(kafka: &Kafka) -> Duration {
     })
 }
 
-fn poll_alone(kafka: &Kafka) -> Duration {
+fn poll_with_rdkafka(kafka: &Kafka) -> Duration {
     time(|| {
         let consumer: BaseConsumer = client(kafka).set("group.id", "alone").create().unwrap();
         let mut all = TopicPartitionList::new();

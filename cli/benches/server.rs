@@ -19,16 +19,16 @@ const LOADS: [(usize, usize); 2] = [(100, 5_000_000), (1000, 1_000_000)];
 const ROUNDS: usize = 3;
 
 /// The JVM options of Kafka's own start script.
-const KAFKAS_JVM: &str = "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35";
+const KAFKA_JVM_OPTIONS: &str =
+    "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35";
 
 /// With `--temporary`, the server acknowledges records once they are in the page cache, as Kafka does by default.
 const SERVE: &str = "serve --temporary --listen 127.0.0.1:0 --log-level warn -X max.connections=10000";
 
 fn main() {
-    let ready = median(
-        (0..21)
-            .map(|_| timed(|| thalweg::testing::server().inspect(|it| drop(greet(&it.bootstrap_servers()))).unwrap())),
-    );
+    let ready = median((0..21).map(|_| {
+        timed(|| thalweg::testing::server().inspect(|it| drop(connect_and_handshake(&it.bootstrap_servers()))).unwrap())
+    }));
     println!("testing::server() to its first response: {ready:.1} ms");
     println!("thalweg serve to its first response: {:.1} ms", median((0..21).map(|_| timed(Thalweg::start))));
     idle_connections();
@@ -51,11 +51,11 @@ fn idle_connections() {
     rlimit::increase_nofile_limit(u64::MAX).unwrap();
     let server = Thalweg::start();
     let before = server.1.megabytes("VmRSS");
-    let connections: Vec<_> = (0..5000).map(|_| greet(&server.1.address)).collect();
+    let connections: Vec<_> = (0..5000).map(|_| connect_and_handshake(&server.1.address)).collect();
     println!("{} idle connections: {:.1} MB more", connections.len(), server.1.megabytes("VmRSS") - before);
 }
 
-fn load(name: &str, server: &Process, size: usize, count: usize) {
+fn load(name: &str, server: &ServerProcess, size: usize, count: usize) {
     println!("{name}: started with {:.2} processor seconds and {:.0} MB", server.seconds(), server.megabytes("VmRSS"));
     let rounds: Vec<_> = (0..=ROUNDS)
         .map(|round| {
@@ -91,7 +91,7 @@ fn bare_copy(bytes: usize) -> f64 {
     let (mut client, mut server) =
         (TcpStream::connect(listener.local_addr().unwrap()).unwrap(), listener.accept().unwrap().0);
     [&client, &server].iter().for_each(|stream| stream.set_nodelay(true).unwrap());
-    let (mut batch, before) = ([1; BATCH], processor_seconds("thread-self"));
+    let (mut batch, before) = ([1; BATCH], cpu_seconds("thread-self"));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for sent in 0..bytes / BATCH {
@@ -109,18 +109,18 @@ fn bare_copy(bytes: usize) -> f64 {
                 .unwrap();
         }
     });
-    bytes as f64 / 1e6 / (processor_seconds("thread-self") - before)
+    bytes as f64 / 1e6 / (cpu_seconds("thread-self") - before)
 }
 
 /// A running server process.
-struct Process {
+struct ServerProcess {
     id: String,
     address: String,
 }
 
-impl Process {
+impl ServerProcess {
     fn seconds(&self) -> f64 {
-        processor_seconds(&self.id)
+        cpu_seconds(&self.id)
     }
 
     fn megabytes(&self, key: &str) -> f64 {
@@ -131,7 +131,7 @@ impl Process {
 }
 
 /// Returns the user and system CPU time of a process or thread, with a resolution of 10 ms.
-fn processor_seconds(id: &str) -> f64 {
+fn cpu_seconds(id: &str) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap();
     stat.rsplit(") ")
         .next()
@@ -143,15 +143,15 @@ fn processor_seconds(id: &str) -> f64 {
         .sum()
 }
 
-struct Thalweg(Child, Process);
+struct Thalweg(Child, ServerProcess);
 
 impl Thalweg {
     fn start() -> Self {
         let mut child =
             Command::new(env!("CARGO_BIN_EXE_thalweg")).args(SERVE.split(' ')).stdout(Stdio::piped()).spawn().unwrap();
         let line = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-        let process = Process { id: child.id().to_string(), address: line.replace("listening on ", "") };
-        greet(&process.address);
+        let process = ServerProcess { id: child.id().to_string(), address: line.replace("listening on ", "") };
+        connect_and_handshake(&process.address);
         Thalweg(child, process)
     }
 }
@@ -162,7 +162,7 @@ impl Drop for Thalweg {
     }
 }
 
-struct Kafka(tempfile::TempDir, Process);
+struct Kafka(tempfile::TempDir, ServerProcess);
 
 impl Kafka {
     fn start() -> Self {
@@ -180,7 +180,10 @@ impl Kafka {
         let id = Command::new("pgrep").args(["-P", parent.trim()]).output().unwrap().stdout;
         Kafka(
             dir,
-            Process { id: String::from_utf8(id).unwrap().trim().to_owned(), address: format!("127.0.0.1:{port}") },
+            ServerProcess {
+                id: String::from_utf8(id).unwrap().trim().to_owned(),
+                address: format!("127.0.0.1:{port}"),
+            },
         )
     }
 }
@@ -193,12 +196,12 @@ impl Drop for Kafka {
 
 fn script(name: &str, arguments: &str) -> Command {
     let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/kafka").join(name));
-    command.args(arguments.split_whitespace()).env("THALWEG_KAFKA_JVM", KAFKAS_JVM);
+    command.args(arguments.split_whitespace()).env("THALWEG_KAFKA_JVM", KAFKA_JVM_OPTIONS);
     command
 }
 
 /// Connects and waits for the response to an `ApiVersions` request.
-fn greet(address: &str) -> TcpStream {
+fn connect_and_handshake(address: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff]).unwrap();

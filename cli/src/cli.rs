@@ -23,14 +23,14 @@ Exit codes: 0 success, 1 failure, 2 invalid arguments, 3 corruption found.";
 #[command(name = "thalweg", version, after_help = EXAMPLES, max_term_width = 100, disable_help_subcommand = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: GlobalOptions,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
 /// The options that every subcommand accepts.
 #[derive(Args, Debug)]
-pub(crate) struct Common {
+pub(crate) struct GlobalOptions {
     /// The data directory
     #[arg(short = 'd', long, global = true, env = "THALWEG_DIR", default_value = DEFAULT_DIR, value_name = "DIR")]
     pub(crate) dir: PathBuf,

@@ -2,28 +2,28 @@
 
 use thalweg::{Broker, ReadOnlyBroker};
 
-use crate::cli::Common;
+use crate::cli::GlobalOptions;
 use crate::failure::{Result, failed};
 
-impl Common {
+impl GlobalOptions {
     /// Opens the directory read-only. This works while another process has it open.
-    pub(crate) fn read(&self) -> Result<ReadOnlyBroker> {
-        self.check_is_there()?;
+    pub(crate) fn open_read_only(&self) -> Result<ReadOnlyBroker> {
+        self.check_exists()?;
         Ok(ReadOnlyBroker::open(&self.dir)?)
     }
 
     /// Opens an existing data directory for writing. Fails if another process has it open.
-    pub(crate) fn write(&self) -> Result<Broker> {
-        self.read()?; // an empty directory, such as an unmounted volume, must not become a data directory
+    pub(crate) fn open_existing(&self) -> Result<Broker> {
+        self.open_read_only()?; // an empty directory, such as an unmounted volume, must not become a data directory
         Ok(Broker::open(&self.dir)?)
     }
 
     /// Opens the directory for writing, creating it if necessary.
-    pub(crate) fn write_or_create(&self) -> Result<Broker> {
+    pub(crate) fn open_or_create(&self) -> Result<Broker> {
         Ok(Broker::open(&self.dir)?)
     }
 
-    fn check_is_there(&self) -> Result<()> {
+    fn check_exists(&self) -> Result<()> {
         if self.dir.exists() {
             return Ok(());
         }

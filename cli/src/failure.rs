@@ -4,12 +4,12 @@ use std::fmt;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
-use crate::text::Shown;
+use crate::text::DisplayBytes;
 
-pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = CommandError> = std::result::Result<T, E>;
 
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum CommandError {
     /// The operation failed, with this message. Exit code 1.
     Failed(String),
     /// The arguments are invalid. Exit code 2.
@@ -17,32 +17,32 @@ pub(crate) enum Failure {
     /// Corruption was found, described by this text or else by the earlier output. Exit code 3.
     Damage(Option<String>),
     /// The reader of standard output has closed the pipe. Exit code 0.
-    NobodyReads,
+    BrokenPipe,
 }
 
-impl Failure {
+impl CommandError {
     /// Prints the message, if any, to standard error and returns the exit code.
     pub(crate) fn report(self) -> ExitCode {
         let (text, code) = match &self {
-            Failure::Failed(text) => (text, 1),
-            Failure::Usage(text) => (text, 2),
-            Failure::Damage(None) => return ExitCode::from(3),
-            Failure::Damage(Some(text)) => (text, 3),
-            Failure::NobodyReads => return ExitCode::SUCCESS,
+            CommandError::Failed(text) => (text, 1),
+            CommandError::Usage(text) => (text, 2),
+            CommandError::Damage(None) => return ExitCode::from(3),
+            CommandError::Damage(Some(text)) => (text, 3),
+            CommandError::BrokenPipe => return ExitCode::SUCCESS,
         };
         let mut stderr = io::stderr().lock();
-        let shown = Shown { bytes: text.as_bytes(), escape: stderr.is_terminal() };
+        let shown = DisplayBytes { bytes: text.as_bytes(), escape: stderr.is_terminal() };
         let _ = writeln!(stderr, "thalweg: {shown}"); // a failure to print cannot be reported
         ExitCode::from(code)
     }
 }
 
-impl Failure {
+impl CommandError {
     /// Appends `more` to the message.
-    pub(crate) fn and(self, more: &str) -> Self {
+    pub(crate) fn with_suffix(self, more: &str) -> Self {
         match self {
-            Failure::Failed(text) => Failure::Failed(text + more),
-            Failure::Damage(Some(text)) => Failure::Damage(Some(text + more)),
+            CommandError::Failed(text) => CommandError::Failed(text + more),
+            CommandError::Damage(Some(text)) => CommandError::Damage(Some(text + more)),
             other => other,
         }
     }
@@ -50,26 +50,26 @@ impl Failure {
 
 /// Returns a general failure with this message.
 pub(crate) fn failed<T>(text: impl fmt::Display) -> Result<T> {
-    Err(Failure::Failed(text.to_string()))
+    Err(CommandError::Failed(text.to_string()))
 }
 
-impl From<thalweg::Error> for Failure {
+impl From<thalweg::Error> for CommandError {
     fn from(error: thalweg::Error) -> Self {
         match error.kind() {
-            thalweg::ErrorKind::CorruptRecord { .. } => Failure::Damage(Some(error.to_string())),
+            thalweg::ErrorKind::CorruptRecord { .. } => CommandError::Damage(Some(error.to_string())),
             thalweg::ErrorKind::InvalidConfig { value, .. } if value.is_empty() => {
-                Failure::Failed(error.to_string().replacen("cannot be :", "cannot be empty:", 1))
+                CommandError::Failed(error.to_string().replacen("cannot be :", "cannot be empty:", 1))
             }
-            _ => Failure::Failed(error.to_string()),
+            _ => CommandError::Failed(error.to_string()),
         }
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for CommandError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Failure::NobodyReads,
-            _ => Failure::Failed(error.to_string()),
+            io::ErrorKind::BrokenPipe => CommandError::BrokenPipe,
+            _ => CommandError::Failed(error.to_string()),
         }
     }
 }

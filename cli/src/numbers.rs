@@ -7,21 +7,21 @@ use thalweg::admin::GroupDescription;
 use thalweg::queue::ShareGroupDescription;
 use thalweg::{ReadOnlyBroker, TopicPartition};
 
-use crate::cli::Common;
+use crate::cli::GlobalOptions;
 use crate::failure::Result;
 
 /// The file to which a broker publishes its metrics if `metrics.file` is true.
-const FILE: &str = "thalweg.prom";
+const METRICS_FILE: &str = "thalweg.prom";
 
 /// A metrics file is stale, as left by a killed process, once it is older than both this many publishing intervals and
 /// the age below.
-const INTERVALS_MAX: f64 = 3.0;
-const AGE_MAX: Duration = Duration::from_secs(60);
+const STALE_AFTER_INTERVALS: f64 = 3.0;
+const STALE_AFTER: Duration = Duration::from_secs(60);
 
 /// All metrics at one point in time, under the names that the manual lists.
 #[derive(Debug)]
-pub(crate) struct Numbers {
-    pub(crate) at: SystemTime,
+pub(crate) struct MetricsSnapshot {
+    pub(crate) taken_at: SystemTime,
     /// Whether a running broker published the metrics. If not, those that only its process has are missing.
     pub(crate) is_published: bool,
     pub(crate) samples: Vec<Sample>,
@@ -40,36 +40,37 @@ impl Sample {
     }
 }
 
-impl Default for Numbers {
+impl Default for MetricsSnapshot {
     /// Returns an empty snapshot taken now.
     fn default() -> Self {
-        Numbers { at: SystemTime::now(), is_published: false, samples: Vec::new() }
+        MetricsSnapshot { taken_at: SystemTime::now(), is_published: false, samples: Vec::new() }
     }
 }
 
-impl Numbers {
-    pub(crate) fn read(common: &Common) -> Result<Self> {
-        let broker = common.read()?;
-        match Numbers::published(common) {
-            Some(numbers) => Ok(numbers),
-            None => Numbers::of_logs(&broker),
+impl MetricsSnapshot {
+    pub(crate) fn read(common: &GlobalOptions) -> Result<Self> {
+        let broker = common.open_read_only()?;
+        match MetricsSnapshot::published(common) {
+            Some(metrics) => Ok(metrics),
+            None => MetricsSnapshot::from_logs(&broker),
         }
     }
 
-    fn published(common: &Common) -> Option<Self> {
-        let path = common.dir.join(FILE);
-        let at = fs::metadata(&path).ok()?.modified().ok()?;
+    fn published(common: &GlobalOptions) -> Option<Self> {
+        let path = common.dir.join(METRICS_FILE);
+        let taken_at = fs::metadata(&path).ok()?.modified().ok()?;
         let text = fs::read_to_string(path).ok()?;
-        let numbers = Numbers { at, is_published: true, samples: text.lines().filter_map(read_sample).collect() };
-        let interval = numbers.sum("thalweg_metrics_interval_seconds").unwrap_or(0.0);
-        let age_max = AGE_MAX.as_secs_f64().max(INTERVALS_MAX * interval);
-        let is_new = SystemTime::now().duration_since(at).is_ok_and(|age| age.as_secs_f64() <= age_max);
-        is_new.then_some(numbers)
+        let metrics =
+            MetricsSnapshot { taken_at, is_published: true, samples: text.lines().filter_map(parse_sample).collect() };
+        let interval = metrics.sum("thalweg_metrics_interval_seconds").unwrap_or(0.0);
+        let age_max = STALE_AFTER.as_secs_f64().max(STALE_AFTER_INTERVALS * interval);
+        let is_new = SystemTime::now().duration_since(taken_at).is_ok_and(|age| age.as_secs_f64() <= age_max);
+        is_new.then_some(metrics)
     }
 
     /// Computes the metrics from the log files, which works while another process has them open.
-    fn of_logs(broker: &ReadOnlyBroker) -> Result<Self> {
-        let mut numbers = Numbers::default();
+    fn from_logs(broker: &ReadOnlyBroker) -> Result<Self> {
+        let mut metrics = MetricsSnapshot::default();
         let topics = broker.topics()?;
         let (mut partitions, mut all_bytes) = (0, 0);
         for topic in &topics {
@@ -81,19 +82,19 @@ impl Numbers {
             }
             (partitions, all_bytes) = (partitions + topic.partitions(), all_bytes + bytes);
             let labels = [("topic", topic.name())];
-            numbers.add("kafka_server_brokertopicmetrics_messagesin_total", &labels, records as f64);
-            numbers.add("kafka_log_log_size", &labels, bytes as f64);
+            metrics.add("kafka_server_brokertopicmetrics_messagesin_total", &labels, records as f64);
+            metrics.add("kafka_log_log_size", &labels, bytes as f64);
         }
-        numbers.add("kafka_controller_kafkacontroller_globaltopiccount", &[], topics.len() as f64);
-        numbers.add("kafka_server_replicamanager_partitioncount", &[], f64::from(partitions));
-        numbers.add("thalweg_store_bytes", &[], all_bytes as f64);
+        metrics.add("kafka_controller_kafkacontroller_globaltopiccount", &[], topics.len() as f64);
+        metrics.add("kafka_server_replicamanager_partitioncount", &[], f64::from(partitions));
+        metrics.add("thalweg_store_bytes", &[], all_bytes as f64);
         for group in &broker.describe_groups()? {
-            numbers.add_group(group);
+            metrics.add_group(group);
         }
         for group in &broker.describe_share_groups()? {
-            numbers.add_queue(group);
+            metrics.add_queue(group);
         }
-        Ok(numbers)
+        Ok(metrics)
     }
 
     fn add_group(&mut self, group: &GroupDescription) {
@@ -114,9 +115,9 @@ impl Numbers {
             let oldest = of_topic.iter().filter_map(|share| share.oldest).min();
             let age = oldest.map_or(0.0, |since| (now - since as f64 / 1000.0).max(0.0));
             let backlog: i64 = of_topic.iter().filter_map(|share| share.backlog).sum();
-            let in_hand: i64 = of_topic.iter().map(|share| share.in_hand).sum();
+            let acquired: i64 = of_topic.iter().map(|share| share.in_hand).sum();
             self.add("thalweg_queue_backlog", &labels, backlog as f64);
-            self.add("thalweg_queue_in_hand", &labels, in_hand as f64);
+            self.add("thalweg_queue_in_hand", &labels, acquired as f64);
             self.add("thalweg_queue_oldest_seconds", &labels, age);
         }
     }
@@ -137,7 +138,7 @@ impl Numbers {
 }
 
 /// Parses a line of Prometheus' text format, such as `name{label="value"} 1.5`.
-fn read_sample(line: &str) -> Option<Sample> {
+fn parse_sample(line: &str) -> Option<Sample> {
     let end = line.find(['{', ' '])?;
     let (name, mut rest) = line.split_at(end);
     if name.is_empty() || name.starts_with('#') {
@@ -172,11 +173,11 @@ mod tests {
     fn prometheus_lines_parse_and_malformed_lines_are_skipped() {
         let labels =
             |labels: &[(&str, &str)]| labels.iter().map(|(a, b)| ((*a).into(), (*b).into())).collect::<Vec<_>>();
-        let sample = read_sample(r#"a_b{x="1 \"}\\\n",y=""} 2.5"#).unwrap();
+        let sample = parse_sample(r#"a_b{x="1 \"}\\\n",y=""} 2.5"#).unwrap();
         assert_eq!(sample, Sample { name: "a_b".into(), labels: labels(&[("x", "1 \"}\\\n"), ("y", "")]), value: 2.5 });
-        assert_eq!(read_sample("n 7").unwrap(), Sample { name: "n".into(), labels: Vec::new(), value: 7.0 });
+        assert_eq!(parse_sample("n 7").unwrap(), Sample { name: "n".into(), labels: Vec::new(), value: 7.0 });
         for line in ["", "# HELP n x", "n", "n{", "n{a", "n{a=\"b", "n{a=\"b\\", "n x"] {
-            assert_eq!(read_sample(line), None, "{line}");
+            assert_eq!(parse_sample(line), None, "{line}");
         }
     }
 }

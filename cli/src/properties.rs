@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::failure::{Failure, Result, failed};
+use crate::failure::{CommandError, Result, failed};
 
 /// Maximum size of a properties file.
-const BYTES_MAX: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Returns the keys and values of a properties file, in order.
 ///
@@ -14,17 +14,19 @@ const BYTES_MAX: u64 = 1 << 20;
 /// line. The encoding, line endings, surrounding whitespace and the case of keys do not matter. A key that appears
 /// twice with different values is an error, because it is ambiguous.
 pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>> {
-    let refused = |error| Failure::Failed(format!("{}: {error}", path.display()));
-    if BYTES_MAX < fs::metadata(path).map_err(refused)?.len() {
+    let to_failure = |error| CommandError::Failed(format!("{}: {error}", path.display()));
+    if MAX_FILE_BYTES < fs::metadata(path).map_err(to_failure)?.len() {
         return failed(format!("{}: too large for a properties file (the limit is 1 MiB)", path.display()));
     }
-    let text = decode(&fs::read(path).map_err(refused)?);
-    parse(&text).map_err(|(line, reason)| Failure::Failed(format!("{}, line {line}: {reason}", path.display())))
+    let text = decode(&fs::read(path).map_err(to_failure)?);
+    parse(&text).map_err(|(line, reason)| CommandError::Failed(format!("{}, line {line}: {reason}", path.display())))
 }
 
 /// Splits the argument of `-X` into key and value. The error does not echo the argument, which may contain a password.
 pub(crate) fn split(property: &str) -> Result<(&str, &str)> {
-    property.split_once('=').ok_or_else(|| Failure::Usage("-X takes KEY=VALUE, but an argument has no =".to_owned()))
+    property
+        .split_once('=')
+        .ok_or_else(|| CommandError::Usage("-X takes KEY=VALUE, but an argument has no =".to_owned()))
 }
 
 /// Decodes a file as UTF-16 if it starts with a UTF-16 BOM or with a zero byte next to a nonzero one, otherwise as
@@ -51,7 +53,7 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, (usize, String)> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut found: Vec<(String, String)> = Vec::new();
     let mut lines = text.split('\n').enumerate();
-    while let Some((at, line)) = lines.next() {
+    while let Some((index, line)) = lines.next() {
         let mut line = line.trim_matches(is_blank).to_owned();
         if line.is_empty() || line.starts_with(['#', '!']) {
             continue;
@@ -67,12 +69,12 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, (usize, String)> {
         let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_matches(is_blank);
         let (key, value) = (key.to_ascii_lowercase(), value.to_owned());
         if key.is_empty() {
-            return Err((at + 1, "missing key before the value".to_owned()));
+            return Err((index + 1, "missing key before the value".to_owned()));
         }
         match found.iter().find(|(known, _)| *known == key) {
             None => found.push((key, value)),
             Some((_, known)) if *known == value => {}
-            Some(_) => return Err((at + 1, format!("{key} is already set to a different value"))),
+            Some(_) => return Err((index + 1, format!("{key} is already set to a different value"))),
         }
     }
     Ok(found)

@@ -9,7 +9,7 @@ use thalweg::consumer::ConsumedRecord;
 use thalweg::fetch::Record;
 use thalweg::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
-use crate::text::{Shown, csv_cell};
+use crate::text::{DisplayBytes, csv_cell};
 use crate::units::time_text;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -36,7 +36,7 @@ pub(crate) enum Column {
 }
 
 /// A record that can be printed, whether it borrows or owns its bytes.
-pub(crate) trait Printed {
+pub(crate) trait PrintableRecord {
     fn offset(&self) -> Offset;
     fn timestamp(&self) -> Timestamp;
     fn key(&self) -> Option<&[u8]>;
@@ -44,7 +44,7 @@ pub(crate) trait Printed {
     fn headers(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)>;
 }
 
-impl Printed for Record<'_> {
+impl PrintableRecord for Record<'_> {
     fn offset(&self) -> Offset {
         self.offset()
     }
@@ -66,7 +66,7 @@ impl Printed for Record<'_> {
     }
 }
 
-impl Printed for ConsumedRecord {
+impl PrintableRecord for ConsumedRecord {
     fn offset(&self) -> Offset {
         self.offset
     }
@@ -101,7 +101,7 @@ pub(crate) struct RecordFormat {
 
 impl RecordFormat {
     /// Prints the header row, if the format has one.
-    pub(crate) fn print_head(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn print_header(&self, out: &mut dyn Write) -> io::Result<()> {
         match self.format {
             Format::Csv => writeln!(out, "topic,partition,offset,time,key,value"),
             _ => Ok(()),
@@ -112,16 +112,16 @@ impl RecordFormat {
         &self,
         out: &mut dyn Write,
         partition: &TopicPartition,
-        record: &impl Printed,
+        record: &impl PrintableRecord,
     ) -> io::Result<()> {
         match self.format {
             Format::Json => {
                 let line = as_json(partition, record).to_string();
-                writeln!(out, "{}", if self.escape { without_controls(&line) } else { line })
+                writeln!(out, "{}", if self.escape { escape_json_controls(&line) } else { line })
             }
             Format::Csv => {
                 let text = |bytes: Option<&[u8]>| {
-                    let text = Shown { bytes: bytes.unwrap_or_default(), escape: self.escape }.to_string();
+                    let text = DisplayBytes { bytes: bytes.unwrap_or_default(), escape: self.escape }.to_string();
                     csv_cell(&text)
                 };
                 let (topic, number) = (partition.topic(), partition.partition());
@@ -144,7 +144,7 @@ impl RecordFormat {
         out: &mut dyn Write,
         column: Column,
         partition: &TopicPartition,
-        record: &impl Printed,
+        record: &impl PrintableRecord,
     ) -> io::Result<()> {
         match column {
             Column::Partition => write!(out, "{partition}"),
@@ -152,8 +152,8 @@ impl RecordFormat {
             Column::Time => out.write_all(time(record).as_bytes()),
             Column::Key => self.print_bytes(out, record.key()),
             Column::Headers => {
-                for (at, (name, value)) in record.headers().enumerate() {
-                    if 0 < at {
+                for (index, (name, value)) in record.headers().enumerate() {
+                    if 0 < index {
                         out.write_all(b",")?;
                     }
                     self.print_bytes(out, Some(name))?;
@@ -169,26 +169,27 @@ impl RecordFormat {
         match bytes {
             None => out.write_all(b"null"),
             Some(bytes) if self.format == Format::Hex => out.write_all(HEXLOWER.encode(bytes).as_bytes()),
-            Some(bytes) if self.escape => write!(out, "{}", Shown { bytes, escape: true }),
+            Some(bytes) if self.escape => write!(out, "{}", DisplayBytes { bytes, escape: true }),
             Some(bytes) => out.write_all(bytes),
         }
     }
 }
 
 /// Escapes the terminal control characters in a line of JSON, without changing its meaning.
-fn without_controls(line: &str) -> String {
-    let is_obeyed = |char: char| {
+fn escape_json_controls(line: &str) -> String {
+    let is_terminal_control = |char: char| {
         char.is_control() || matches!(char, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
-    let shown = |char: char| if is_obeyed(char) { format!("\\u{:04x}", char as u32) } else { char.to_string() };
-    if line.contains(is_obeyed) { line.chars().map(shown).collect() } else { line.to_owned() }
+    let shown =
+        |char: char| if is_terminal_control(char) { format!("\\u{:04x}", char as u32) } else { char.to_string() };
+    if line.contains(is_terminal_control) { line.chars().map(shown).collect() } else { line.to_owned() }
 }
 
-fn time(record: &impl Printed) -> String {
+fn time(record: &impl PrintableRecord) -> String {
     if record.timestamp() == NO_TIMESTAMP { String::new() } else { time_text(record.timestamp()) }
 }
 
-fn as_json(partition: &TopicPartition, record: &impl Printed) -> Value {
+fn as_json(partition: &TopicPartition, record: &impl PrintableRecord) -> Value {
     let mut object = Map::new();
     object.insert("topic".into(), partition.topic().into());
     object.insert("partition".into(), partition.partition().into());

@@ -11,22 +11,22 @@ use indicatif::{ProgressBar, ProgressStyle};
 use thalweg::producer::SentAll;
 use thalweg::{Producer, ProducerConfig, ProducerRecord, Timestamp};
 
-use crate::failure::{Failure, Result, failed};
-use crate::stop::Stop;
-use crate::units::counted;
+use crate::failure::{CommandError, Result, failed};
+use crate::stop::StopSignal;
+use crate::units::pluralize;
 
 /// The size of each read in bytes. The next constant is the maximum length of a line.
-const CHUNK: usize = 1 << 20;
-const LINE_MAX: usize = 64 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
+const MAX_LINE_BYTES: usize = 64 << 20;
 
 /// Interval at which a blocked wait checks for a stop signal.
-const STEP: Duration = Duration::from_millis(100);
+const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum bytes that are sent but not yet durable. Large writes are the most efficient for the device.
-const UNDER_WAY_MAX: usize = 32 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 32 << 20;
 
 /// The properties that all sent records share.
-pub(crate) struct Shape<'a> {
+pub(crate) struct RecordTemplate<'a> {
     pub(crate) topic: &'a str,
     /// The separator between key and value, or `None` if lines have no keys.
     pub(crate) separator: Option<Vec<u8>>,
@@ -36,51 +36,51 @@ pub(crate) struct Shape<'a> {
 
 /// Returns the producer configuration for sending lines. Retries are off, because a local disk error is unlikely to
 /// clear within moments.
-pub(crate) fn sending_config() -> ProducerConfig {
+pub(crate) fn producer_config() -> ProducerConfig {
     // Only the topic's `max.message.bytes` limits the size of a record.
     ProducerConfig::new().linger(Duration::from_millis(5)).retries(0).max_request_size(i32::MAX as usize)
 }
 
 /// A reader for standard input that reports end of input on a stop signal, even while no data arrives.
-struct Piped {
-    pieces: Receiver<io::Result<Vec<u8>>>,
-    piece: io::Cursor<Vec<u8>>,
-    stop: Stop,
+struct InterruptibleStdin {
+    chunks: Receiver<io::Result<Vec<u8>>>,
+    chunk: io::Cursor<Vec<u8>>,
+    stop: StopSignal,
 }
 
-impl Piped {
-    fn new(stop: &Stop) -> Self {
-        let (sender, pieces) = mpsc::sync_channel(2);
+impl InterruptibleStdin {
+    fn new(stop: &StopSignal) -> Self {
+        let (sender, chunks) = mpsc::sync_channel(2);
         // A blocking read cannot be interrupted, so this thread may live until the process exits.
         std::thread::spawn(move || {
             let mut stdin = io::stdin().lock();
             loop {
-                let mut piece = vec![0; CHUNK];
-                let read = stdin.read(&mut piece).map(|len| {
-                    piece.truncate(len);
-                    piece
+                let mut chunk = vec![0; READ_CHUNK_BYTES];
+                let read = stdin.read(&mut chunk).map(|len| {
+                    chunk.truncate(len);
+                    chunk
                 });
-                let is_last = !matches!(&read, Ok(piece) if !piece.is_empty());
+                let is_last = !matches!(&read, Ok(chunk) if !chunk.is_empty());
                 if sender.send(read).is_err() || is_last {
                     break;
                 }
             }
         });
-        Piped { pieces, piece: io::Cursor::default(), stop: stop.clone() }
+        InterruptibleStdin { chunks, chunk: io::Cursor::default(), stop: stop.clone() }
     }
 }
 
-impl Read for Piped {
+impl Read for InterruptibleStdin {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.piece.position() == self.piece.get_ref().len() as u64 {
-            match self.pieces.recv_timeout(STEP) {
-                Ok(piece) => self.piece = io::Cursor::new(piece?),
+        while self.chunk.position() == self.chunk.get_ref().len() as u64 {
+            match self.chunks.recv_timeout(SIGNAL_CHECK_INTERVAL) {
+                Ok(chunk) => self.chunk = io::Cursor::new(chunk?),
                 Err(RecvTimeoutError::Disconnected) => return Ok(0),
-                Err(RecvTimeoutError::Timeout) if self.stop.is_asked() => return Ok(0),
+                Err(RecvTimeoutError::Timeout) if self.stop.is_requested() => return Ok(0),
                 Err(RecvTimeoutError::Timeout) => {}
             }
         }
-        self.piece.read(buffer)
+        self.chunk.read(buffer)
     }
 }
 
@@ -98,38 +98,51 @@ fn progress(len: Option<u64>) -> ProgressBar {
     ProgressBar::new(len.unwrap_or(0)).with_style(style)
 }
 
-pub(crate) struct Sending<'a> {
+pub(crate) struct LineSender<'a> {
     producer: Producer,
-    shape: &'a Shape<'a>,
+    template: &'a RecordTemplate<'a>,
     /// Chunks of lines that are not known to be durable yet, each with its size in bytes and its number of lines.
-    under_way: VecDeque<(SentAll, usize, u64)>,
+    in_flight: VecDeque<(SentAll, usize, u64)>,
     /// The number of lines passed to the producer. `durable` counts those that are known to be durable.
     count: u64,
     durable: u64,
-    stop: &'a Stop,
-    pace: Option<Pace>,
+    stop: &'a StopSignal,
+    rate_limiter: Option<RateLimiter>,
 }
 
-impl<'a> Sending<'a> {
+impl<'a> LineSender<'a> {
     /// Creates a sender that sends at most `rate` records per second.
-    pub(crate) fn new(producer: Producer, shape: &'a Shape<'a>, rate: Option<u32>, stop: &'a Stop) -> Self {
-        Sending { producer, shape, under_way: VecDeque::new(), count: 0, durable: 0, stop, pace: rate.map(Pace::new) }
+    pub(crate) fn new(
+        producer: Producer,
+        template: &'a RecordTemplate<'a>,
+        rate: Option<u32>,
+        stop: &'a StopSignal,
+    ) -> Self {
+        LineSender {
+            producer,
+            template,
+            in_flight: VecDeque::new(),
+            count: 0,
+            durable: 0,
+            stop,
+            rate_limiter: rate.map(RateLimiter::new),
+        }
     }
 
     /// Sends the lines of all files, or of standard input if there are none. Stops early on a stop signal.
     pub(crate) fn send_files(&mut self, files: &[PathBuf]) -> Result<()> {
         let files = if files.is_empty() { &[PathBuf::from("-")][..] } else { files };
-        let refused = |path: &Path, error| Failure::Failed(format!("{}: {error}", path.display()));
+        let to_failure = |path: &Path, error| CommandError::Failed(format!("{}: {error}", path.display()));
         let is_piped = |path: &Path| path.as_os_str() == "-";
         // Check all files first, so that rerunning the command after a bad path does not send records twice.
         for path in files.iter().filter(|path| !is_piped(path)) {
-            File::open(path).and_then(|mut file| file.read(&mut [])).map_err(|error| refused(path, error))?;
+            File::open(path).and_then(|mut file| file.read(&mut [])).map_err(|error| to_failure(path, error))?;
         }
         for path in files {
             let (source, len): (Box<dyn Read>, _) = if is_piped(path) {
-                (Box::new(Piped::new(self.stop)), None)
+                (Box::new(InterruptibleStdin::new(self.stop)), None)
             } else {
-                let file = File::open(path).map_err(|error| refused(path, error))?;
+                let file = File::open(path).map_err(|error| to_failure(path, error))?;
                 let len = file.metadata().ok().filter(|found| found.is_file()).map(|found| found.len());
                 (Box::new(file), len)
             };
@@ -143,29 +156,32 @@ impl<'a> Sending<'a> {
 
     /// Sends one record.
     pub(crate) fn send_one(&mut self, value: &[u8]) -> Result<()> {
-        self.producer.send(self.shape.record(value))?.wait()?;
+        self.producer.send(self.template.record(value))?.wait()?;
         (self.count, self.durable) = (self.count + 1, self.durable + 1);
         Ok(())
     }
 
     /// Waits until all records are durable and returns their number. An error message includes that number too.
-    pub(crate) fn end(mut self, sent: Result<()>) -> Result<u64> {
-        let waited = self.wait_for_all_but(0);
+    pub(crate) fn finish(mut self, sent: Result<()>) -> Result<u64> {
+        let waited = self.wait_for_in_flight_below(0);
         let is_certain = waited.is_ok();
-        let sent = sent.and_then(|()| if self.stop.is_asked() { failed("interrupted") } else { Ok(()) });
+        let sent = sent.and_then(|()| if self.stop.is_requested() { failed("interrupted") } else { Ok(()) });
         let outcome = sent.and(waited).and_then(|()| Ok(self.producer.close()?));
-        let sent = counted(self.durable, "record");
+        let sent = pluralize(self.durable, "record");
         let rest = if is_certain { "" } else { ", and possibly some later ones" };
         outcome.map(|()| self.durable).map_err(|error| {
-            error.and(&format!("; {sent} before that {} sent{rest}", if self.durable == 1 { "was" } else { "were" }))
+            error.with_suffix(&format!(
+                "; {sent} before that {} sent{rest}",
+                if self.durable == 1 { "was" } else { "were" }
+            ))
         })
     }
 
     /// Sends the lines of `source` until it ends or a stop signal arrives.
     fn send_lines(&mut self, source: impl Read) -> Result<()> {
-        let mut source = BufReader::with_capacity(CHUNK, source);
+        let mut source = BufReader::with_capacity(READ_CHUNK_BYTES, source);
         let mut rest = Vec::new();
-        while !self.stop.is_asked() {
+        while !self.stop.is_requested() {
             let read = match source.fill_buf() {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 read => read?,
@@ -176,25 +192,25 @@ impl<'a> Sending<'a> {
             let len = read.len();
             match read.iter().rposition(|byte| *byte == b'\n') {
                 None => rest.extend_from_slice(read),
-                Some(end) => {
-                    let mut whole = &read[..=end];
+                Some(finish) => {
+                    let mut whole = &read[..=finish];
                     if !rest.is_empty() {
-                        let first = whole.iter().position(|byte| *byte == b'\n').map_or(whole.len(), |at| at + 1);
+                        let first = whole.iter().position(|byte| *byte == b'\n').map_or(whole.len(), |index| index + 1);
                         rest.extend_from_slice(&whole[..first]);
                         whole = &whole[first..];
                         let line = std::mem::take(&mut rest);
                         self.send(&line)?;
                     }
                     self.send(whole)?;
-                    rest.extend_from_slice(&read[end + 1..]);
+                    rest.extend_from_slice(&read[finish + 1..]);
                 }
             }
             source.consume(len);
-            if LINE_MAX < rest.len() {
+            if MAX_LINE_BYTES < rest.len() {
                 return failed("a line is longer than 64 MiB");
             }
         }
-        if self.stop.is_asked() { Ok(()) } else { self.send(&rest) }
+        if self.stop.is_requested() { Ok(()) } else { self.send(&rest) }
     }
 
     /// Sends complete lines, then waits for earlier ones if too many bytes are in flight.
@@ -205,37 +221,37 @@ impl<'a> Sending<'a> {
         let len = lines.len();
         let lines = lines.strip_suffix(b"\n").unwrap_or(lines);
         let lines = lines.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-        if self.shape.separator.is_some()
-            && let Some(at) = lines.clone().position(|line| self.shape.split(line).is_none())
+        if self.template.separator.is_some()
+            && let Some(index) = lines.clone().position(|line| self.template.split(line).is_none())
         {
-            let before = lines.take(at).map(|line| self.shape.record(line));
+            let before = lines.take(index).map(|line| self.template.record(line));
             let sent = self.producer.send_all(before)?;
-            self.under_way.push_back((sent, len, at as u64));
-            let number = self.count + at as u64 + 1;
+            self.in_flight.push_back((sent, len, index as u64));
+            let number = self.count + index as u64 + 1;
             return failed(format!("line {number} has no separator between key and value"));
         }
-        let Some(pace) = &mut self.pace else {
+        let Some(rate_limiter) = &mut self.rate_limiter else {
             let mut count = 0;
-            let records = lines.inspect(|_| count += 1).map(|line| self.shape.record(line));
+            let records = lines.inspect(|_| count += 1).map(|line| self.template.record(line));
             let sent = self.producer.send_all(records)?;
             self.count += count;
-            self.under_way.push_back((sent, len, count));
-            return self.wait_for_all_but(UNDER_WAY_MAX);
+            self.in_flight.push_back((sent, len, count));
+            return self.wait_for_in_flight_below(MAX_IN_FLIGHT_BYTES);
         };
         for line in lines {
-            if !pace.wait(self.stop) {
+            if !rate_limiter.wait(self.stop) {
                 break;
             }
-            self.producer.send(self.shape.record(line))?.wait()?;
+            self.producer.send(self.template.record(line))?.wait()?;
             (self.count, self.durable) = (self.count + 1, self.durable + 1);
         }
         Ok(())
     }
 
     /// Waits until at most `bytes` bytes are not yet durable.
-    fn wait_for_all_but(&mut self, bytes: usize) -> Result<()> {
-        while bytes < self.under_way.iter().map(|(_, len, _)| len).sum()
-            && let Some((sent, _, count)) = self.under_way.pop_front()
+    fn wait_for_in_flight_below(&mut self, bytes: usize) -> Result<()> {
+        while bytes < self.in_flight.iter().map(|(_, len, _)| len).sum()
+            && let Some((sent, _, count)) = self.in_flight.pop_front()
         {
             sent.wait()?;
             self.durable += count;
@@ -244,7 +260,7 @@ impl<'a> Sending<'a> {
     }
 }
 
-impl Shape<'_> {
+impl RecordTemplate<'_> {
     fn record<'a>(&'a self, line: &'a [u8]) -> ProducerRecord<'a> {
         let (key, value) = self.split(line).map_or((None, line), |(key, value)| (Some(key), value));
         let mut record = ProducerRecord::new(self.topic, value);
@@ -260,36 +276,36 @@ impl Shape<'_> {
     /// Splits a line into key and value, or returns `None` if it has no separator.
     fn split<'a>(&self, line: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
         let separator = self.separator.as_deref()?;
-        let at = line.windows(separator.len()).position(|part| part == separator)?;
-        Some((&line[..at], &line[at + separator.len()..]))
+        let index = line.windows(separator.len()).position(|part| part == separator)?;
+        Some((&line[..index], &line[index + separator.len()..]))
     }
 }
 
 /// Limits the number of records per second.
-struct Pace {
-    began: Instant,
-    let_through: u32,
-    a_second: u32,
+struct RateLimiter {
+    started: Instant,
+    admitted: u32,
+    per_second: u32,
 }
 
-impl Pace {
-    fn new(a_second: u32) -> Self {
-        Pace { began: Instant::now(), let_through: 0, a_second: a_second.max(1) }
+impl RateLimiter {
+    fn new(per_second: u32) -> Self {
+        RateLimiter { started: Instant::now(), admitted: 0, per_second: per_second.max(1) }
     }
 
     /// Waits until the next record may be sent. Returns `false` on a stop signal.
-    fn wait(&mut self, stop: &Stop) -> bool {
-        let due = Duration::from_secs_f64(f64::from(self.let_through) / f64::from(self.a_second));
-        while let Some(left) = due.checked_sub(self.began.elapsed()).filter(|left| !left.is_zero()) {
-            if stop.is_asked() {
+    fn wait(&mut self, stop: &StopSignal) -> bool {
+        let due = Duration::from_secs_f64(f64::from(self.admitted) / f64::from(self.per_second));
+        while let Some(left) = due.checked_sub(self.started.elapsed()).filter(|left| !left.is_zero()) {
+            if stop.is_requested() {
                 break;
             }
-            std::thread::sleep(left.min(STEP));
+            std::thread::sleep(left.min(SIGNAL_CHECK_INTERVAL));
         }
-        if due + Duration::from_secs(1) < self.began.elapsed() {
-            *self = Pace::new(self.a_second); // restart after a stall, to avoid a burst
+        if due + Duration::from_secs(1) < self.started.elapsed() {
+            *self = RateLimiter::new(self.per_second); // restart after a stall, to avoid a burst
         }
-        self.let_through += 1;
-        !stop.is_asked()
+        self.admitted += 1;
+        !stop.is_requested()
     }
 }

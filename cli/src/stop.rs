@@ -9,11 +9,11 @@ use signal_hook::flag;
 
 /// A flag that the first termination signal sets. A second signal exits the process immediately.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stop(Arc<AtomicBool>);
+pub(crate) struct StopSignal(Arc<AtomicBool>);
 
-impl Stop {
+impl StopSignal {
     pub(crate) fn on_signals() -> io::Result<Self> {
-        let stop = Stop::default();
+        let stop = StopSignal::default();
         #[cfg(unix)]
         let signals = [SIGINT, SIGTERM, signal_hook::consts::SIGHUP];
         #[cfg(not(unix))]
@@ -25,7 +25,7 @@ impl Stop {
         Ok(stop)
     }
 
-    pub(crate) fn is_asked(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use crate::text::Shown;
+use crate::text::DisplayBytes;
 
 /// A table whose columns are as wide as their longest cell. Numeric columns are right-aligned, and terminal control
 /// characters are escaped.
@@ -16,22 +16,23 @@ impl Table {
     }
 
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let shown = |cell: String| Shown { bytes: cell.as_bytes(), escape: true }.to_string();
+        let shown = |cell: String| DisplayBytes { bytes: cell.as_bytes(), escape: true }.to_string();
         self.rows.push(cells.into_iter().map(shown).collect());
     }
 
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width = |at: usize| self.rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count()).max();
-        let widths: Vec<_> = (0..columns).map(|at| width(at).unwrap_or(0)).collect();
-        let is_number = |at: usize| {
-            let mut cells = self.rows.iter().skip(1).filter_map(|row| row.get(at)).peekable();
+        let width =
+            |column: usize| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
+        let widths: Vec<_> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
+        let is_number = |column: usize| {
+            let mut cells = self.rows.iter().skip(1).filter_map(|row| row.get(column)).peekable();
             cells.peek().is_some() && cells.all(|cell| cell.starts_with(|c: char| c.is_ascii_digit()) || cell == "-")
         };
-        let on_the_right: Vec<_> = (0..columns).map(is_number).collect();
+        let right_aligned: Vec<_> = (0..columns).map(is_number).collect();
         for row in &self.rows {
             let mut line = String::new();
-            for ((cell, width), is_number) in row.iter().zip(&widths).zip(&on_the_right) {
+            for ((cell, width), is_number) in row.iter().zip(&widths).zip(&right_aligned) {
                 let pad = " ".repeat(width - cell.chars().count());
                 if *is_number { line += &format!("{pad}{cell}  ") } else { line += &format!("{cell}{pad}  ") }
             }

@@ -3,12 +3,12 @@
 use std::fmt::{self, Write};
 
 /// Displays bytes as text. With `escape`, it escapes control characters, bidirectional overrides and invalid UTF-8.
-pub(crate) struct Shown<'a> {
+pub(crate) struct DisplayBytes<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) escape: bool,
 }
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for DisplayBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for chunk in self.bytes.utf8_chunks() {
             if !self.escape {
@@ -21,7 +21,7 @@ impl fmt::Display for Shown<'_> {
             for character in chunk.valid().chars() {
                 match character {
                     '\\' => f.write_str("\\\\")?,
-                    _ if is_obeyed(character) => write!(f, "{}", character.escape_default())?,
+                    _ if is_terminal_control(character) => write!(f, "{}", character.escape_default())?,
                     _ => f.write_char(character)?,
                 }
             }
@@ -32,7 +32,7 @@ impl fmt::Display for Shown<'_> {
 }
 
 /// Returns whether a terminal interprets the character instead of printing it.
-fn is_obeyed(character: char) -> bool {
+fn is_terminal_control(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -47,16 +47,16 @@ pub(crate) fn csv_cell(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn shown(bytes: &[u8], escape: bool) -> String {
-        Shown { bytes, escape }.to_string()
+    fn displayed(bytes: &[u8], escape: bool) -> String {
+        DisplayBytes { bytes, escape }.to_string()
     }
 
     #[test]
     fn terminal_control_characters_are_escaped() {
         let text = "a\u{1b}[31m\u{202e}ü\n\\ \u{9b}1m".as_bytes();
-        assert_eq!(shown(text, true), "a\\u{1b}[31m\\u{202e}ü\\n\\\\ \\u{9b}1m");
-        assert_eq!(shown(b"\xff\xfea", true), "\\xff\\xfea");
-        assert_eq!(shown(text, false).as_bytes(), text);
+        assert_eq!(displayed(text, true), "a\\u{1b}[31m\\u{202e}ü\\n\\\\ \\u{9b}1m");
+        assert_eq!(displayed(b"\xff\xfea", true), "\\xff\\xfea");
+        assert_eq!(displayed(text, false).as_bytes(), text);
     }
 
     #[test]

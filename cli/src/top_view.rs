@@ -9,23 +9,23 @@ use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Table};
 
-use crate::cli::Common;
-use crate::numbers::{Numbers, Sample};
-use crate::text::Shown;
-use crate::units::{age_text, bytes_text, count_text, counted};
+use crate::cli::GlobalOptions;
+use crate::numbers::{MetricsSnapshot, Sample};
+use crate::text::DisplayBytes;
+use crate::units::{age_text, bytes_text, count_text, pluralize};
 
 /// The terminal width from which tables are shown side by side. Below `NARROW_WIDTH`, each table shows only two
 /// columns.
-const WIDE: u16 = 120;
-const NARROW: u16 = 50;
+const WIDE_WIDTH: u16 = 120;
+const NARROW_WIDTH: u16 = 50;
 
 const RECORDS: &str = "kafka_server_brokertopicmetrics_messagesin_total";
 const SYNCS: &str = "kafka_log_logflushstats_logflushrateandtimems";
 
 /// The state of the screen: the latest metrics, and the rates since the previous snapshot.
-pub(crate) struct View {
+pub(crate) struct TopView {
     directory: String,
-    numbers: Numbers,
+    metrics: MetricsSnapshot,
     /// Records per second for each topic.
     rates: HashMap<String, f64>,
     /// Bytes per second over all topics.
@@ -34,23 +34,23 @@ pub(crate) struct View {
     failure: Option<String>,
     alarm: Style,
     /// The tables of topics, groups and queues.
-    tables: [Listed; 3],
+    tables: [TopTable; 3],
 }
 
 /// One table on the screen, with the most important rows first.
 #[derive(Default)]
-struct Listed {
+struct TopTable {
     title: &'static str,
     head: &'static [&'static str],
     rows: Vec<Vec<String>>,
 }
 
-impl View {
-    pub(crate) fn new(common: &Common, numbers: Numbers) -> Self {
+impl TopView {
+    pub(crate) fn new(common: &GlobalOptions, metrics: MetricsSnapshot) -> Self {
         let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        let mut view = View {
+        let mut view = TopView {
             directory: shown(&common.dir.to_string_lossy()),
-            numbers,
+            metrics,
             rates: HashMap::new(),
             byte_rate: None,
             failure: None,
@@ -61,29 +61,29 @@ impl View {
         view
     }
 
-    pub(crate) fn update(&mut self, numbers: Numbers) {
+    pub(crate) fn update(&mut self, metrics: MetricsSnapshot) {
         self.failure = None;
-        let passed = numbers.at.duration_since(self.numbers.at).unwrap_or(Duration::from_secs(1)); // the clock was set back
-        if passed.is_zero() {
+        let elapsed = metrics.taken_at.duration_since(self.metrics.taken_at).unwrap_or(Duration::from_secs(1)); // the clock was set back
+        if elapsed.is_zero() {
             return; // the broker has published nothing new
         }
-        let a_second = |now: f64, before: f64| ((now - before) / passed.as_secs_f64()).max(0.0);
+        let per_second = |now: f64, before: f64| ((now - before) / elapsed.as_secs_f64()).max(0.0);
         let before: HashMap<_, _> =
-            self.numbers.all(RECORDS).map(|sample| (sample.label("topic").to_owned(), sample.value)).collect();
+            self.metrics.all(RECORDS).map(|sample| (sample.label("topic").to_owned(), sample.value)).collect();
         let rate = |sample: &Sample| {
             let topic = sample.label("topic");
             let before = before.get(topic).copied().unwrap_or(0.0);
-            (topic.to_owned(), a_second(sample.value, before))
+            (topic.to_owned(), per_second(sample.value, before))
         };
-        self.rates = numbers.all(RECORDS).map(rate).collect();
-        let bytes = |numbers: &Numbers| numbers.sum("kafka_server_brokertopicmetrics_bytesin_total");
-        self.byte_rate = bytes(&numbers).zip(bytes(&self.numbers)).map(|(now, before)| a_second(now, before));
-        self.numbers = numbers;
+        self.rates = metrics.all(RECORDS).map(rate).collect();
+        let bytes = |metrics: &MetricsSnapshot| metrics.sum("kafka_server_brokertopicmetrics_bytesin_total");
+        self.byte_rate = bytes(&metrics).zip(bytes(&self.metrics)).map(|(now, before)| per_second(now, before));
+        self.metrics = metrics;
         self.tables = [self.topics(), self.groups(), self.queues()];
     }
 
-    pub(crate) fn fail(&mut self, why: String) {
-        self.failure = Some(shown(&why));
+    pub(crate) fn fail(&mut self, reason: String) {
+        self.failure = Some(shown(&reason));
     }
 
     pub(crate) fn draw(&self, frame: &mut Frame<'_>) {
@@ -94,16 +94,16 @@ impl View {
             Constraint::Fill(1),
         ])
         .areas(frame.area());
-        let age = SystemTime::now().duration_since(self.numbers.at).unwrap_or_default().as_secs_f64();
+        let age = SystemTime::now().duration_since(self.metrics.taken_at).unwrap_or_default().as_secs_f64();
         let title = format!(" thalweg top   {}   {} ago   q quits", self.directory, age_text(age));
         frame.render_widget(Paragraph::new(title).reversed(), head);
         frame.render_widget(Paragraph::new(summary), above);
-        let wants = self.tables.each_ref().map(|table| table.rows.len().max(1) as u16 + 2);
-        let areas = if frame.area().width < WIDE {
-            Layout::vertical(heights(below.height, wants).map(Constraint::Length)).areas(below)
+        let requested = self.tables.each_ref().map(|table| table.rows.len().max(1) as u16 + 2);
+        let areas = if frame.area().width < WIDE_WIDTH {
+            Layout::vertical(heights(below.height, requested).map(Constraint::Length)).areas(below)
         } else {
             let [left, right] = Layout::horizontal([Constraint::Fill(1); 2]).spacing(4).areas(below);
-            let rows = heights(right.height, [0, wants[1], wants[2]]);
+            let rows = heights(right.height, [0, requested[1], requested[2]]);
             let [_, groups, queues] = Layout::vertical(rows.map(Constraint::Length)).areas(right);
             [left, groups, queues]
         };
@@ -113,25 +113,25 @@ impl View {
     }
 
     fn summary(&self) -> Vec<Line<'static>> {
-        let numbers = &self.numbers;
-        let get = |name: &str| numbers.sum(name).unwrap_or(0.0);
+        let metrics = &self.metrics;
+        let get = |name: &str| metrics.sum(name).unwrap_or(0.0);
         if let Some(failure) = &self.failure {
             return vec![Line::styled(failure.clone(), self.alarm)];
         }
         let mut store = format!(
             "{}, {}, {}",
-            counted(get("kafka_controller_kafkacontroller_globaltopiccount") as u64, "topic"),
-            counted(get("kafka_server_replicamanager_partitioncount") as u64, "partition"),
+            pluralize(get("kafka_controller_kafkacontroller_globaltopiccount") as u64, "topic"),
+            pluralize(get("kafka_server_replicamanager_partitioncount") as u64, "partition"),
             bytes_text(get("thalweg_store_bytes") as u64)
         );
-        if let Some(max) = numbers.sum("thalweg_store_max_bytes") {
+        if let Some(max) = metrics.sum("thalweg_store_max_bytes") {
             store += &format!(" of {}", bytes_text(max as u64));
         }
         let mut lines = vec![Line::from(store)];
         let closed = get("kafka_server_replicamanager_offlinereplicacount");
         if 0.0 < closed {
             let text =
-                format!("{} offline; run `thalweg log verify` for the reason", counted(closed as u64, "partition"));
+                format!("{} offline; run `thalweg log verify` for the reason", pluralize(closed as u64, "partition"));
             lines.push(Line::styled(text, self.alarm));
         }
         let records: f64 = self.rates.values().sum();
@@ -140,12 +140,12 @@ impl View {
             rate += &format!(", {}/s", bytes_text(bytes as u64));
         }
         lines.push(Line::from(rate));
-        if !numbers.is_published {
+        if !metrics.is_published {
             lines.push(Line::from("for sync latency and cleaner state, set metrics.file=true in the application"));
             return lines;
         }
         let sync = |quantile: &str| {
-            let found = numbers.all(SYNCS).find(|sample| sample.label("quantile") == quantile);
+            let found = metrics.all(SYNCS).find(|sample| sample.label("quantile") == quantile);
             found.map_or(0.0, |sample| sample.value)
         };
         let syncs = format!("sync latency: median {:.1} ms, p99 {:.1} ms", sync("0.50"), sync("0.99"));
@@ -159,11 +159,11 @@ impl View {
             last.push(Span::from(format!(", {} truncated", bytes_text(cut as u64))));
         }
         if 0.0 < failed {
-            last.push(Span::styled(format!(", cannot compact {}", counted(failed as u64, "partition")), self.alarm));
+            last.push(Span::styled(format!(", cannot compact {}", pluralize(failed as u64, "partition")), self.alarm));
         }
         lines.push(Line::from(last));
-        for mirror in numbers.all("thalweg_mirror_backlog") {
-            let failing = numbers.all("thalweg_mirror_failing").find(|sample| sample.labels == mirror.labels);
+        for mirror in metrics.all("thalweg_mirror_backlog") {
+            let failing = metrics.all("thalweg_mirror_failing").find(|sample| sample.labels == mirror.labels);
             let text =
                 format!("mirror {} has a backlog of {}", shown(mirror.label("mirror")), count_text(mirror.value));
             lines.push(match failing.is_some_and(|sample| 0.0 < sample.value) {
@@ -175,52 +175,53 @@ impl View {
     }
 
     fn by_labels<'a>(&'a self, name: &'a str) -> HashMap<&'a [(String, String)], f64> {
-        self.numbers.all(name).map(|sample| (sample.labels.as_slice(), sample.value)).collect()
+        self.metrics.all(name).map(|sample| (sample.labels.as_slice(), sample.value)).collect()
     }
 
-    fn topics(&self) -> Listed {
+    fn topics(&self) -> TopTable {
         let sizes = self.by_labels("kafka_log_log_size");
         let size = |topic: &Sample| sizes.get(topic.labels.as_slice()).copied().unwrap_or(0.0);
         let rate = |topic: &str| self.rates.get(topic).copied().unwrap_or(0.0);
-        let topics = self.numbers.all(RECORDS).map(|sample| {
+        let topics = self.metrics.all(RECORDS).map(|sample| {
             let topic = sample.label("topic");
             (
                 (rate(topic), size(sample)),
                 vec![shown(topic), count_text(rate(topic)), count_text(sample.value), bytes_text(size(sample) as u64)],
             )
         });
-        Listed { title: "TOPIC", head: &["RECORDS/S", "RECORDS", "SIZE"], rows: sorted(topics) }
+        TopTable { title: "TOPIC", head: &["RECORDS/S", "RECORDS", "SIZE"], rows: sorted(topics) }
     }
 
-    fn groups(&self) -> Listed {
-        let all = self.numbers.all("kafka_consumergroup_members");
+    fn groups(&self) -> TopTable {
+        let all = self.metrics.all("kafka_consumergroup_members");
         let known: HashMap<_, _> = all.map(|sample| (sample.label("consumergroup"), sample.value)).collect();
         let members = |group: &str| known.get(group).copied().unwrap_or(0.0);
-        let groups = self.numbers.all("kafka_consumergroup_lag").map(|sample| {
+        let groups = self.metrics.all("kafka_consumergroup_lag").map(|sample| {
             let (group, topic) = (sample.label("consumergroup"), sample.label("topic"));
             (
                 (sample.value, 0.0),
                 vec![shown(group), shown(topic), count_text(members(group)), count_text(sample.value)],
             )
         });
-        Listed { title: "GROUP", head: &["TOPIC", "MEMBERS", "LAG"], rows: sorted(groups) }
+        TopTable { title: "GROUP", head: &["TOPIC", "MEMBERS", "LAG"], rows: sorted(groups) }
     }
 
-    fn queues(&self) -> Listed {
-        let (ages, in_hand) = (self.by_labels("thalweg_queue_oldest_seconds"), self.by_labels("thalweg_queue_in_hand"));
+    fn queues(&self) -> TopTable {
+        let (ages, acquired) =
+            (self.by_labels("thalweg_queue_oldest_seconds"), self.by_labels("thalweg_queue_in_hand"));
         let of =
-            |numbers: &HashMap<&[_], f64>, queue: &Sample| numbers.get(queue.labels.as_slice()).copied().unwrap_or(0.0);
-        let queues = self.numbers.all("thalweg_queue_backlog");
+            |metrics: &HashMap<&[_], f64>, queue: &Sample| metrics.get(queue.labels.as_slice()).copied().unwrap_or(0.0);
+        let queues = self.metrics.all("thalweg_queue_backlog");
         let queues = queues.filter(|sample| !sample.label("group").starts_with("redrive.")).map(|sample| {
             let oldest = of(&ages, sample);
             let age = if sample.value == 0.0 { String::new() } else { age_text(oldest) };
-            let in_hand = of(&in_hand, sample);
+            let acquired = of(&acquired, sample);
             (
                 (oldest, sample.value),
-                vec![shown(sample.label("group")), count_text(sample.value), count_text(in_hand), age],
+                vec![shown(sample.label("group")), count_text(sample.value), count_text(acquired), age],
             )
         });
-        Listed { title: "QUEUE", head: &["BACKLOG", "ACQUIRED", "OLDEST JOB"], rows: sorted(queues) }
+        TopTable { title: "QUEUE", head: &["BACKLOG", "ACQUIRED", "OLDEST JOB"], rows: sorted(queues) }
     }
 }
 
@@ -232,40 +233,40 @@ fn sorted(rows: impl Iterator<Item = ((f64, f64), Vec<String>)>) -> Vec<Vec<Stri
 }
 
 fn shown(text: &str) -> String {
-    Shown { bytes: text.as_bytes(), escape: true }.to_string()
+    DisplayBytes { bytes: text.as_bytes(), escape: true }.to_string()
 }
 
 /// Divides `height` evenly among three tables. No table gets more lines than it requests, and the surplus goes to the
 /// others.
-fn heights(height: u16, wants: [u16; 3]) -> [u16; 3] {
+fn heights(height: u16, requested: [u16; 3]) -> [u16; 3] {
     let mut given = [0; 3];
     for _ in 0..height {
-        let least = (0..3).filter(|at| given[*at] < wants[*at]).min_by_key(|at| given[*at]);
+        let least = (0..3).filter(|index| given[*index] < requested[*index]).min_by_key(|index| given[*index]);
         match least {
-            Some(at) => given[at] += 1,
+            Some(index) => given[index] += 1,
             None => break,
         }
     }
     given
 }
 
-impl Listed {
+impl TopTable {
     fn draw(&self, frame: &mut Frame<'_>, area: Rect) {
-        let is_shown = |column: usize| NARROW <= area.width || column == 0 || column == self.head.len();
+        let is_shown = |column: usize| NARROW_WIDTH <= area.width || column == 0 || column == self.head.len();
         let mut head = vec![Cell::from(self.title)];
-        let names = self.head.iter().enumerate().filter(|(at, _)| is_shown(at + 1));
+        let names = self.head.iter().enumerate().filter(|(index, _)| is_shown(index + 1));
         head.extend(names.map(|(_, name)| Cell::from(Line::from(*name).right_aligned())));
-        let room = usize::from(area.height.saturating_sub(2)); // minus the header and the gap between tables
-        let hidden = self.rows.len().saturating_sub(room);
-        let shown = if hidden == 0 { self.rows.len() } else { room.saturating_sub(1).max(1) };
+        let available_rows = usize::from(area.height.saturating_sub(2)); // minus the header and the gap between tables
+        let hidden = self.rows.len().saturating_sub(available_rows);
+        let shown = if hidden == 0 { self.rows.len() } else { available_rows.saturating_sub(1).max(1) };
         let mut rows: Vec<_> = self
             .rows
             .iter()
             .take(shown)
             .map(|row| {
-                let cells = row.iter().enumerate().filter(|(at, _)| is_shown(*at)).map(|(at, cell)| {
+                let cells = row.iter().enumerate().filter(|(index, _)| is_shown(*index)).map(|(index, cell)| {
                     let line = Line::from(cell.clone());
-                    Cell::from(if at == 0 { line } else { line.right_aligned() })
+                    Cell::from(if index == 0 { line } else { line.right_aligned() })
                 });
                 Row::new(cells)
             })
@@ -275,7 +276,7 @@ impl Listed {
         } else if 0 < hidden {
             rows.push(Row::new([format!("and {} more", self.rows.len() - shown)]));
         }
-        let first = if area.width < NARROW { 1 } else { 2 };
+        let first = if area.width < NARROW_WIDTH { 1 } else { 2 };
         let widths = [first, 1, 1, 1].map(Constraint::Fill).into_iter().take(head.len());
         frame.render_widget(Table::new(rows, widths).header(Row::new(head).bold()), area);
     }

@@ -79,7 +79,7 @@ pub(crate) fn bytes_text(bytes: u64) -> String {
 }
 
 /// Formats a count with a singular or plural noun, such as `1 job` or `2 jobs`.
-pub(crate) fn counted(count: u64, of: &str) -> String {
+pub(crate) fn pluralize(count: u64, of: &str) -> String {
     format!("{count} {of}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -106,13 +106,13 @@ pub(crate) fn age_text(seconds: f64) -> String {
 
 /// Parses a duration into milliseconds. Accepts `7d`, `1h 30m`, or a number of milliseconds.
 pub(crate) fn millis(text: &str) -> Result<i64, String> {
-    let wrong = || "invalid duration: expected a duration such as 7d or \"1h 30m\"".to_owned();
+    let invalid = || "invalid duration: expected a duration such as 7d or \"1h 30m\"".to_owned();
     if let Ok(millis) = text.trim().parse::<i64>() {
         return Ok(millis);
     }
-    let span: Span = text.trim().parse().map_err(|_| wrong())?;
-    let time: SignedDuration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).map_err(|_| wrong())?;
-    i64::try_from(time.as_millis()).map_err(|_| wrong())
+    let span: Span = text.trim().parse().map_err(|_| invalid())?;
+    let time: SignedDuration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).map_err(|_| invalid())?;
+    i64::try_from(time.as_millis()).map_err(|_| invalid())
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ impl Directory {
 
     /// Runs a command that is expected to fail, and returns its exit code and standard error.
     #[track_caller]
-    fn complaint(&self, arguments: &[&str]) -> (i32, String) {
+    fn run_failing(&self, arguments: &[&str]) -> (i32, String) {
         let output = self.run_with(arguments, b"");
         let text = String::from_utf8(output.stderr).unwrap();
         assert!(!text.contains("panicked") && !text.contains("backtrace"), "{text}");
@@ -131,7 +131,7 @@ fn topic_settings_accept_units_and_properties_files() {
 fn errors_are_one_helpful_line_with_the_right_exit_code() {
     let dir = Directory::new();
     for arguments in [&["topics"][..], &["consume", "t"], &["log", "compact"], &["topics", "delete", "t"]] {
-        let (code, text) = dir.complaint(arguments);
+        let (code, text) = dir.run_failing(arguments);
         assert!(
             code == 1 && text.lines().count() == 1 && text.contains("specify one with -d"),
             "{arguments:?}: {text}"
@@ -151,11 +151,11 @@ fn errors_are_one_helpful_line_with_the_right_exit_code() {
         (&["topics", "create", "u", "-c", "segment.byte=1"], "segment.bytes"),
         (&["log", "dump", "/nope"], "/nope"),
     ] {
-        let (code, text) = dir.complaint(arguments);
+        let (code, text) = dir.run_failing(arguments);
         assert!(code == 1 && text.lines().count() == 1 && text.contains(expected), "{arguments:?}: {code} {text}");
     }
     for arguments in [&["consume", "t", "--from", "soon"][..], &["frob"], &["topics", "alter", "t"], &["produce"]] {
-        assert_eq!(dir.complaint(arguments).0, 2, "{arguments:?}");
+        assert_eq!(dir.run_failing(arguments).0, 2, "{arguments:?}");
     }
 }
 
@@ -183,7 +183,7 @@ fn damaged_batch_fails_the_backup_until_the_default_repair_drops_it() {
     let backup = dir.path().join("backup");
     let back_up = ["log", "checkpoint", backup.to_str().unwrap()];
     std::fs::create_dir(dir.path().join("data")).unwrap();
-    assert_eq!(dir.complaint(&back_up).0, 1);
+    assert_eq!(dir.run_failing(&back_up).0, 1);
     assert_eq!(std::fs::read_dir(dir.path().join("data")).unwrap().count(), 0);
     for line in ["one\n", "two\n", "six\n"] {
         dir.text(&["produce", "t"], line.as_bytes());
@@ -193,17 +193,17 @@ fn damaged_batch_fails_the_backup_until_the_default_repair_drops_it() {
     let second_value = bytes.len() / 3 * 2 - 2;
     bytes[second_value] ^= 1;
     std::fs::write(&log, bytes).unwrap();
-    assert_eq!((dir.complaint(&back_up).0, backup.exists()), (3, false));
+    assert_eq!((dir.run_failing(&back_up).0, backup.exists()), (3, false));
     assert!(dir.text(&["topics", "describe", "t", "--json"], b"").contains(r#""end":3"#));
     let preview = dir.run_with(&["log", "repair"], b"");
     assert_eq!(preview.status.code(), Some(3));
     assert!(String::from_utf8(preview.stdout).unwrap().contains("1 record is lost, at offset 1"));
-    assert_eq!(dir.complaint(&["log", "repair", "--keep-damaged", "--execute"]).0, 3);
+    assert_eq!(dir.run_failing(&["log", "repair", "--keep-damaged", "--execute"]).0, 3);
     dir.text(&["log", "repair", "--execute"], b"");
     assert_eq!(dir.text(&["consume", "t"], b""), "one\nsix\n");
     dir.text(&back_up, b"");
     std::fs::write(&log, b"").unwrap();
-    assert_eq!(dir.complaint(&["topics"]).0, 3, "an unknown log end should be reported as corruption");
+    assert_eq!(dir.run_failing(&["topics"]).0, 3, "an unknown log end should be reported as corruption");
 }
 
 /// Opens the directory as a running application would, with the metrics file enabled.
@@ -228,7 +228,7 @@ fn queue_commands_read_while_an_application_has_the_directory_open() {
     assert!(dir.text(&["queue"], b"").lines().any(|line| line.starts_with("mails") && line.contains(" 3 ")));
     let peeked = dir.text(&["queue", "peek", "mails", "-n", "1"], b"");
     assert!(peeked.lines().count() == 1 && peeked.starts_with("1\t") && peeked.contains("to: bob"), "{peeked}");
-    let (code, text) = dir.complaint(&["queue", "redrive", "mails", "--execute"]);
+    let (code, text) = dir.run_failing(&["queue", "redrive", "mails", "--execute"]);
     assert!(code == 1 && text.contains("is already open in process"), "{text}");
     drop(queue);
     broker.close().unwrap();
@@ -257,7 +257,7 @@ fn stats_come_from_the_metrics_file_or_else_from_the_logs() {
     while number(syncs, "").is_none() {}
     assert_eq!([number(records, "\"t\""), number(lag, "\"g\"")], [Some(2.0), Some(1.0)]);
     assert!(dir.text(&["log", "verify"], b"").contains("of an open directory"));
-    let (code, text) = dir.complaint(&["top"]);
+    let (code, text) = dir.run_failing(&["top"]);
     assert!(code == 1 && text.contains("needs a terminal"), "{text}");
     broker.close().unwrap();
 }
@@ -265,12 +265,12 @@ fn stats_come_from_the_metrics_file_or_else_from_the_logs() {
 #[test]
 fn bench_reports_three_results_and_cleans_up() {
     let dir = Directory::new();
-    let place = dir.path().to_str().unwrap();
-    let shown = dir.text(&["bench", place, "--size", "2MB", "--json"], b"");
+    let directory = dir.path().to_str().unwrap();
+    let shown = dir.text(&["bench", directory, "--size", "2MB", "--json"], b"");
     let lines: Vec<serde_json::Value> = shown.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(lines.len() == 3 && lines.iter().all(|line| 0.0 < line["thalweg"].as_f64().unwrap()), "{shown}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "bench should remove its temporary files");
-    let (code, text) = dir.complaint(&["bench", "/nope"]);
+    let (code, text) = dir.run_failing(&["bench", "/nope"]);
     assert!(code == 1 && text.contains("/nope"), "{text}");
 }
 
@@ -279,7 +279,7 @@ fn produce_failure_reports_how_many_records_were_sent() {
     let dir = Directory::new();
     let file = dir.path().join("lines");
     std::fs::write(&file, "1\n2\n").unwrap();
-    let (code, text) = dir.complaint(&["produce", "t", file.to_str().unwrap(), "/nope"]);
+    let (code, text) = dir.run_failing(&["produce", "t", file.to_str().unwrap(), "/nope"]);
     assert!(code == 1 && text.contains("/nope") && text.contains("0 records before that were sent"), "{text}");
     let output = dir.run_with(&["produce", "t", "-k", ":"], b"a:1\nb:2\nnone\nc:3\n");
     let text = String::from_utf8(output.stderr).unwrap();

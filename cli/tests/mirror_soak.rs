@@ -17,7 +17,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use kafka::Kafka;
-use kafka::relay::Lost;
+use kafka::relay::DropDirection;
 use thalweg::kafka::MirrorConfig;
 use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
 
@@ -29,9 +29,9 @@ fn seconds() -> Option<u64> {
 }
 
 /// A deterministic pseudo-random number generator.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     fn below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % end
@@ -50,7 +50,7 @@ fn application(arguments: &str) {
     let broker = Broker::open(data).unwrap();
     match broker.create_topic("t", 1, TopicConfig::new().internal_segment_bytes(1 << 20)) {
         Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
-        made => drop(made.unwrap()),
+        created => drop(created.unwrap()),
     }
     // Every other process uses a transaction timeout shorter than most faults.
     let timeout = ["60000", "6000"][life.parse::<usize>().unwrap() % 2];
@@ -82,39 +82,39 @@ fn start(data: &Path, address: &str, life: usize) -> Child {
 }
 
 /// Injects a random fault for a random time, and returns its name.
-fn disturb(kafka: &Kafka, application: &Child, dice: &mut Dice) -> &'static str {
+fn inject_fault(kafka: &Kafka, application: &Child, rng: &mut SeededRng) -> &'static str {
     let signal = |name: &str| {
         assert!(Command::new("kill").args([name, &application.id().to_string()]).status().unwrap().success())
     };
-    match dice.below(10) {
+    match rng.below(10) {
         0 => {
             kafka.kill();
-            dice.sleep(20_000);
-            assert!(kafka.again());
+            rng.sleep(20_000);
+            assert!(kafka.start_process());
             "cluster killed"
         }
         1 | 2 => {
             kafka.signal("STOP");
-            dice.sleep(40_000);
+            rng.sleep(40_000);
             kafka.signal("CONT");
             "cluster frozen"
         }
         3..7 => {
             let ways = [
-                (Lost::Requests, "requests cut off"),
-                (Lost::Answers, "responses cut off"),
-                (Lost::Both, "both ways cut off"),
+                (DropDirection::Requests, "requests cut off"),
+                (DropDirection::Responses, "responses cut off"),
+                (DropDirection::Both, "both ways cut off"),
             ];
-            let (lost, name) = ways[dice.below(3) as usize];
-            kafka.relay().cut(lost);
-            let ms_max = [2_000, 10_000, 20_000, 80_000][dice.below(4) as usize];
-            dice.sleep(ms_max);
-            kafka.relay().mend();
+            let (lost, name) = ways[rng.below(3) as usize];
+            kafka.relay().start_dropping(lost);
+            let ms_max = [2_000, 10_000, 20_000, 80_000][rng.below(4) as usize];
+            rng.sleep(ms_max);
+            kafka.relay().restore();
             name
         }
         7 | 8 => {
             signal("-STOP");
-            dice.sleep(20_000);
+            rng.sleep(20_000);
             signal("-CONT");
             "application frozen"
         }
@@ -128,12 +128,12 @@ fn no_record_is_lost_or_duplicated_under_faults() {
         return application(arguments.to_str().unwrap());
     }
     let Some(seconds) = seconds() else { return };
-    let Some(kafka) = Kafka::behind_relay() else { return };
+    let Some(kafka) = Kafka::start_with_relay() else { return };
     let dir = tempfile::tempdir().unwrap().keep();
     println!("the application is in {}", dir.display());
     let (data, end) = (dir.join("data"), Instant::now() + Duration::from_secs(seconds));
-    let (mut dice, mut acknowledged) = (Dice(1), Vec::new());
-    let (mut troubles, mut given_up) = (BTreeMap::<_, u32>::new(), 0);
+    let (mut rng, mut acknowledged) = (SeededRng(1), Vec::new());
+    let (mut faults, mut failed_mirrors) = (BTreeMap::<_, u32>::new(), 0);
     while Instant::now() < end {
         let mut child = start(&data, &kafka.address(), acknowledged.len());
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -141,14 +141,14 @@ fn no_record_is_lost_or_duplicated_under_faults() {
             let numbers = lines.map_while(Result::ok).filter_map(|line| line.parse::<u64>().ok());
             numbers.last().map_or(0, |last| last + 1)
         });
-        dice.sleep(10_000);
-        let trouble = disturb(&kafka, &child, &mut dice);
-        *troubles.entry(trouble).or_default() += 1;
-        dice.sleep(12_000);
+        rng.sleep(10_000);
+        let fault = inject_fault(&kafka, &child, &mut rng);
+        *faults.entry(fault).or_default() += 1;
+        rng.sleep(12_000);
         child.kill().unwrap();
-        given_up += u32::from(child.wait().unwrap().code().is_some());
+        failed_mirrors += u32::from(child.wait().unwrap().code().is_some());
         let count = reading.join().unwrap();
-        println!("life {}: {trouble}, {count} acknowledged", acknowledged.len());
+        println!("life {}: {fault}, {count} acknowledged", acknowledged.len());
         acknowledged.push(count);
     }
     let broker = Broker::open(&data).unwrap();
@@ -157,7 +157,7 @@ fn no_record_is_lost_or_duplicated_under_faults() {
     println!("{} records were left for the last run", mirror.stats().records_mirrored());
     broker.close().unwrap();
 
-    let (mut lost, mut twice, mut next) = (0, 0, vec![0; acknowledged.len()]);
+    let (mut lost, mut duplicated, mut next) = (0, 0, vec![0; acknowledged.len()]);
     let mut found = 0;
     kafka.read("t", 0, |seen| {
         found += 1;
@@ -165,17 +165,17 @@ fn no_record_is_lost_or_duplicated_under_faults() {
         let (life, number) = text.split_once(' ').unwrap();
         let (life, number): (usize, u64) = (life.parse().unwrap(), number.parse().unwrap());
         lost += number.saturating_sub(next[life]);
-        twice += u64::from(number < next[life]);
+        duplicated += u64::from(number < next[life]);
         next[life] = next[life].max(number + 1);
     });
     lost += acknowledged.iter().zip(&next).map(|(sent, there)| sent.saturating_sub(*there)).sum::<u64>();
     println!(
-        "{} processes, {troubles:?}: {} acknowledged, {found} replicated, {twice} duplicated, {lost} lost, \
-         {given_up} mirrors failed",
+        "{} processes, {faults:?}: {} acknowledged, {found} replicated, {duplicated} duplicated, {lost} lost, \
+         {failed_mirrors} mirrors failed",
         acknowledged.len(),
         acknowledged.iter().sum::<u64>(),
     );
-    assert_eq!((twice, lost, given_up), (0, 0, 0));
+    assert_eq!((duplicated, lost, failed_mirrors), (0, 0, 0));
     assert!(0 < found);
     std::fs::remove_dir_all(dir).unwrap();
 }

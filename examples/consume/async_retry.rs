@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use thalweg::{AsyncCommitter, AutoOffsetReset, ConsumerConfig, ConsumerRecord, Store};
 
-use crate::orders::{self, Place, Result};
+use crate::orders::{self, Backend, Result};
 
 fn consume(
     store: &dyn Store,
@@ -38,8 +38,8 @@ fn consume(
     Ok(consumer.close()?)
 }
 
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let (store, disk) = orders::open_failing(place, 1)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let (store, disk) = orders::open_failing(backend, 1)?;
     let billed = orders::bill_all(12, |stop, bill| {
         consume(&*store, stop, |record| {
             if orders::number(record)? == 0 {

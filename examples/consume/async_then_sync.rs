@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, ConsumerConfig, ConsumerRecord, Store};
 
-use crate::orders::{self, COUNT, Place, Result};
+use crate::orders::{self, Backend, COUNT, Result};
 
 fn consume(
     store: &dyn Store,
@@ -26,8 +26,8 @@ fn consume(
     Ok(consumer.close()?)
 }
 
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let (store, disk) = orders::open_failing(place, 1)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let (store, disk) = orders::open_failing(backend, 1)?;
     let mut billed = Vec::new();
     for last in [7, COUNT - 1] {
         let stop = AtomicBool::new(false);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Consumer, ConsumerConfig, ConsumerRecord, Store};
 
-use crate::orders::{self, Place, Result};
+use crate::orders::{self, Backend, Result};
 
 fn consume(
     store: &dyn Store,
@@ -25,7 +25,7 @@ fn consume(
         let records = consumer.poll(Duration::from_secs(1))?;
         for (done, record) in records.iter().enumerate() {
             if let Err(error) = bill(&record) {
-                go_back(&mut consumer, records.iter().skip(done))?;
+                rewind(&mut consumer, records.iter().skip(done))?;
                 consumer.close()?;
                 return Err(error);
             }
@@ -35,16 +35,16 @@ fn consume(
 }
 
 /// Seeks each partition back to its first unprocessed record. Otherwise closing would commit those records.
-fn go_back<'a>(consumer: &mut Consumer, left: impl Iterator<Item = ConsumerRecord<'a>>) -> thalweg::Result<()> {
+fn rewind<'a>(consumer: &mut Consumer, unprocessed: impl Iterator<Item = ConsumerRecord<'a>>) -> thalweg::Result<()> {
     let mut first = BTreeMap::new();
-    for record in left {
+    for record in unprocessed {
         first.entry(record.topic_partition()).or_insert(record.offset());
     }
     first.into_iter().try_for_each(|(partition, offset)| consumer.seek(partition, offset))
 }
 
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let store = orders::open(place, 2)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let store = orders::open(backend, 2)?;
     let billed = orders::bill_all(7, |stop, bill| consume(&*store, stop, bill))?;
     orders::expect_each_once(billed)?;
     store.close()?;

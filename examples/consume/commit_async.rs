@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, ConsumerConfig, ConsumerRecord, Store};
 
-use crate::orders::{self, Place, Result};
+use crate::orders::{self, Backend, Result};
 
 fn consume(
     store: &dyn Store,
@@ -33,8 +33,8 @@ fn consume(
     Ok(consumer.close()?)
 }
 
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let store = orders::open(place, 1)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let store = orders::open(backend, 1)?;
     let billed = orders::bill_all(12, |stop, bill| consume(&*store, stop, bill))?;
     orders::expect(&billed, (0..12).chain(10..20))?;
     store.close()?;

@@ -14,14 +14,14 @@ use thalweg::{
     RebalanceListener, Store, TopicPartition,
 };
 
-use crate::orders::{self, Place, Result};
+use crate::orders::{self, Backend, Result};
 
 /// The offsets to commit for each partition, covering the records processed since the last commit.
 #[derive(Clone, Default)]
-struct Processed(Arc<Mutex<BTreeMap<TopicPartition, OffsetAndMetadata>>>);
+struct ProcessedOffsets(Arc<Mutex<BTreeMap<TopicPartition, OffsetAndMetadata>>>);
 
-impl Processed {
-    fn note(&self, record: &ConsumerRecord<'_>) {
+impl ProcessedOffsets {
+    fn mark_processed(&self, record: &ConsumerRecord<'_>) {
         let mut offsets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         offsets.insert(record.topic_partition().clone(), (record.offset() + 1).into());
     }
@@ -32,7 +32,7 @@ impl Processed {
     }
 }
 
-impl RebalanceListener for Processed {
+impl RebalanceListener for ProcessedOffsets {
     fn on_partitions_revoked(&mut self, rebalance: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
         Ok(rebalance.commit_sync_offsets(&self.take())?)
     }
@@ -44,10 +44,10 @@ impl RebalanceListener for Processed {
     }
 }
 
-fn subscribe(store: &dyn Store) -> Result<(Consumer, Processed)> {
+fn subscribe(store: &dyn Store) -> Result<(Consumer, ProcessedOffsets)> {
     let config = ConsumerConfig::new().group_id("billing").auto_offset_reset(AutoOffsetReset::Earliest);
     let mut consumer = store.consumer(config.enable_auto_commit(false).max_poll_records(5))?;
-    let processed = Processed::default();
+    let processed = ProcessedOffsets::default();
     consumer.subscribe_with(&["orders"], processed.clone())?;
     Ok((consumer, processed))
 }
@@ -55,12 +55,12 @@ fn subscribe(store: &dyn Store) -> Result<(Consumer, Processed)> {
 /// Runs one iteration of a consumer's poll loop.
 fn consume(
     consumer: &mut Consumer,
-    processed: &Processed,
+    processed: &ProcessedOffsets,
     mut bill: impl FnMut(&ConsumerRecord<'_>) -> Result<()>,
 ) -> Result<()> {
     for record in consumer.poll(Duration::from_millis(10))?.iter() {
         bill(&record)?;
-        processed.note(&record);
+        processed.mark_processed(&record);
     }
     Ok(())
 }
@@ -69,8 +69,8 @@ fn consume(
 const ROUNDS_MAX: u32 = 2000;
 
 /// Alternates between two consumers on one thread, so that the run is deterministic.
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let store = orders::open(place, 2)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let store = orders::open(backend, 2)?;
     let billed = RefCell::new(Vec::new());
     let bill = |record: &ConsumerRecord<'_>| {
         billed.borrow_mut().push(orders::number(record)?);

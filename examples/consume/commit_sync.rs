@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, ConsumerConfig, ConsumerRecord, ErrorKind, Store};
 
-use crate::orders::{self, Place, Result};
+use crate::orders::{self, Backend, Result};
 
 fn consume(
     store: &dyn Store,
@@ -22,8 +22,9 @@ fn consume(
         if let Err(error) = consumer.commit_sync() {
             // The partitions were reassigned or are being rebalanced, so the batch may be redelivered. The next poll
             // rejoins the group.
-            let passes = matches!(error.kind(), ErrorKind::CommitFailed { .. } | ErrorKind::RebalanceInProgress { .. });
-            if !passes {
+            let is_rebalance =
+                matches!(error.kind(), ErrorKind::CommitFailed { .. } | ErrorKind::RebalanceInProgress { .. });
+            if !is_rebalance {
                 return Err(error.into());
             }
         }
@@ -31,8 +32,8 @@ fn consume(
     Ok(consumer.close()?)
 }
 
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let store = orders::open(place, 1)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let store = orders::open(backend, 1)?;
     let billed = orders::bill_all(7, |stop, bill| consume(&*store, stop, bill))?;
     orders::expect(&billed, (0..7).chain(5..20))?;
     store.close()?;

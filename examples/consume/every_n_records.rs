@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, ConsumerConfig, ConsumerRecord, OffsetAndMetadata, Store};
 
-use crate::orders::{self, COUNT, Place, Result};
+use crate::orders::{self, Backend, COUNT, Result};
 
-const EVERY: usize = 10;
+const COMMIT_EVERY: usize = 10;
 
 fn consume(
     store: &dyn Store,
@@ -27,7 +27,7 @@ fn consume(
             bill(&record)?;
             let next = OffsetAndMetadata::new(record.offset() + 1).with_metadata("no metadata");
             offsets.insert(record.topic_partition().clone(), next);
-            if number % EVERY == 0 {
+            if number % COMMIT_EVERY == 0 {
                 consumer.commit_async_offsets(&Vec::from_iter(offsets.clone()));
             }
         }
@@ -36,8 +36,8 @@ fn consume(
     Ok(consumer.close()?)
 }
 
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let store = orders::open(place, 2)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let store = orders::open(backend, 2)?;
     let mut billed = orders::bill_all(17, |stop, bill| consume(&*store, stop, bill))?;
     let twice = billed.len() - COUNT as usize;
     billed.sort_unstable();

@@ -31,10 +31,10 @@ use std::process::{self, ExitCode};
 use std::thread;
 use std::time::Duration;
 
-use orders::{Place, Result};
+use orders::{Backend, Result};
 
 /// A pattern's name, and the function that demonstrates it and returns a summary.
-type Pattern = (&'static str, fn(&Place) -> Result<&'static str>);
+type Pattern = (&'static str, fn(&Backend) -> Result<&'static str>);
 
 const PATTERNS: [Pattern; 10] = [
     ("auto_commit", auto_commit::run),
@@ -55,13 +55,13 @@ const TIME_LIMIT: Duration = Duration::from_secs(300);
 fn main() -> ExitCode {
     thread::spawn(|| {
         thread::sleep(TIME_LIMIT);
-        complain(&"timed out: a pattern did not finish");
+        report_error(&"timed out: a pattern did not finish");
         process::exit(1);
     });
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&error);
+            report_error(&error);
             ExitCode::FAILURE
         }
     }
@@ -75,10 +75,10 @@ fn run() -> Result<()> {
     for (name, run) in patterns {
         let dir = dir.join(name);
         fs::create_dir(&dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
-        let place = Place { dir, cluster: cluster.clone() };
-        let shown = run(&place).map_err(|error| format!("{name}: {error}"))?;
-        orders::clean(&place)?;
-        writeln!(io::stdout(), "{name:<17} {shown}")?;
+        let backend = Backend { dir, cluster: cluster.clone() };
+        let summary = run(&backend).map_err(|error| format!("{name}: {error}"))?;
+        orders::clean(&backend)?;
+        writeln!(io::stdout(), "{name:<17} {summary}")?;
     }
     Ok(())
 }
@@ -109,6 +109,6 @@ fn arguments() -> Result<(Option<PathBuf>, Option<String>, Vec<Pattern>)> {
     Ok((dir, cluster, patterns))
 }
 
-fn complain(error: &dyn std::fmt::Display) {
+fn report_error(error: &dyn std::fmt::Display) {
     let _ = writeln!(io::stderr(), "consume: {error}"); // a failure to write to stderr cannot be reported
 }

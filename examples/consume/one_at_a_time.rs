@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, ConsumerConfig, ConsumerRecord, Store};
 
-use crate::orders::{self, COUNT, Place, Result};
+use crate::orders::{self, Backend, COUNT, Result};
 
 fn consume(
     store: &dyn Store,
@@ -25,8 +25,8 @@ fn consume(
     Ok(consumer.close()?)
 }
 
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let store = orders::open(place, 1)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let store = orders::open(backend, 1)?;
     let billed = orders::bill_all(7, |stop, bill| consume(&*store, stop, bill))?;
     orders::expect(&billed, 0..COUNT)?;
     store.close()?;

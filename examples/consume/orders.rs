@@ -19,22 +19,22 @@ pub(crate) const COUNT: u32 = 20;
 const FAILURE: &str = "the order cannot be billed";
 
 /// Where the topic of orders is stored.
-pub(crate) struct Place {
+pub(crate) struct Backend {
     pub(crate) dir: PathBuf,
     /// The address of a Kafka cluster to use instead of the directory.
     pub(crate) cluster: Option<String>,
 }
 
 /// Opens a store, and fills its topic with orders.
-pub(crate) fn open(place: &Place, partitions: i32) -> Result<Box<dyn Store>> {
-    Ok(open_failing(place, partitions)?.0)
+pub(crate) fn open(backend: &Backend, partitions: i32) -> Result<Box<dyn Store>> {
+    Ok(open_failing(backend, partitions)?.0)
 }
 
 /// Like [`open`], and also returns the simulated disk for injecting faults. Faults have no effect on a cluster.
-pub(crate) fn open_failing(place: &Place, partitions: i32) -> Result<(Box<dyn Store>, SimulatedDisk)> {
+pub(crate) fn open_failing(backend: &Backend, partitions: i32) -> Result<(Box<dyn Store>, SimulatedDisk)> {
     let disk = SimulatedDisk::new();
-    let store: Box<dyn Store> = match &place.cluster {
-        None => Box::new(disk.open_broker(&place.dir, BrokerConfig::new())?),
+    let store: Box<dyn Store> = match &backend.cluster {
+        None => Box::new(disk.open_broker(&backend.dir, BrokerConfig::new())?),
         Some(address) => connect(address)?,
     };
     send(&*store, partitions)?;
@@ -55,8 +55,8 @@ fn connect(address: &str) -> Result<Box<dyn Store>> {
 
 /// Deletes the topic that a pattern created on a cluster. The caller removes directories.
 #[cfg(feature = "kafka")]
-pub(crate) fn clean(place: &Place) -> Result<()> {
-    let Some(address) = &place.cluster else { return Ok(()) };
+pub(crate) fn clean(backend: &Backend) -> Result<()> {
+    let Some(address) = &backend.cluster else { return Ok(()) };
     let cluster = thalweg::kafka::Cluster::connect(address.as_str())?;
     cluster.delete_topic("orders")?;
     while cluster.topic("orders").is_ok() {
@@ -66,7 +66,7 @@ pub(crate) fn clean(place: &Place) -> Result<()> {
 }
 
 #[cfg(not(feature = "kafka"))]
-pub(crate) fn clean(_: &Place) -> Result<()> {
+pub(crate) fn clean(_: &Backend) -> Result<()> {
     Ok(())
 }
 

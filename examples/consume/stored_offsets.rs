@@ -11,7 +11,7 @@ use thalweg::{
     TopicPartition,
 };
 
-use crate::orders::{self, COUNT, Place, Result};
+use crate::orders::{self, Backend, COUNT, Result};
 
 /// A stand-in for the application's database. Everything done under its lock counts as one transaction.
 #[derive(Clone, Default)]
@@ -76,8 +76,8 @@ fn consume(
     Ok(consumer.close()?)
 }
 
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let store = orders::open(place, 2)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let store = orders::open(backend, 2)?;
     let database = Database::default();
     let billed = orders::bill_all(7, |stop, bill| consume(&*store, &database, stop, bill))?;
     orders::expect_each_once(billed)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use thalweg::{ConsumerConfig, ConsumerRecord, Store, Timestamp, TopicPartition};
 
-use crate::orders::{self, COUNT, Place, Result};
+use crate::orders::{self, Backend, COUNT, Result};
 
 fn consume_since(
     time: Timestamp,
@@ -33,8 +33,8 @@ fn consume_since(
     Ok(consumer.close()?)
 }
 
-pub(crate) fn run(place: &Place) -> Result<&'static str> {
-    let store = orders::open(place, 2)?;
+pub(crate) fn run(backend: &Backend) -> Result<&'static str> {
+    let store = orders::open(backend, 2)?;
     // In the second case, only one partition has an order that recent. The other is read from its end.
     for since in [12, COUNT - 1] {
         let (stop, mut billed) = (AtomicBool::new(false), Vec::new());

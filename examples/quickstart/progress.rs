@@ -4,23 +4,23 @@ use std::io::{self, IsTerminal, Write};
 
 /// A progress counter, shown only if stderr is a terminal. Dropping it clears its line.
 pub struct Progress {
-    what: &'static str,
+    label: &'static str,
     done: u64,
-    of: u64,
+    total: u64,
     is_shown: bool,
 }
 
 impl Progress {
-    pub fn new(what: &'static str, of: u64) -> Self {
-        Progress { what, done: 0, of, is_shown: io::stderr().is_terminal() }
+    pub fn new(label: &'static str, total: u64) -> Self {
+        Progress { label, done: 0, total, is_shown: io::stderr().is_terminal() }
     }
 
     /// Counts one more item, and redraws the line after each percent.
     pub fn step(&mut self) {
         self.done += 1;
-        let part = (self.of / 100).max(1);
+        let part = (self.total / 100).max(1);
         if self.is_shown && self.done.is_multiple_of(part) {
-            self.show(format_args!("{} {} of {}", self.what, self.done, self.of));
+            self.show(format_args!("{} {} of {}", self.label, self.done, self.total));
         }
     }
 

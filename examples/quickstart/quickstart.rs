@@ -89,11 +89,11 @@ fn send_and_consume(store: &dyn Store, options: &Options, input: &[u8]) -> Resul
     let mut consumer = store.consumer(config)?; // first, so that an invalid group fails before anything is sent
     let topic = open_topic(store, options)?;
     let sent = send(store, &topic, input)?;
-    let rows = Row::of_topic(&topic, &consumer)?;
-    let expected = rows.iter().map(Row::lag).sum();
+    let rows = PartitionRow::of_topic(&topic, &consumer)?;
+    let expected = rows.iter().map(PartitionRow::lag).sum();
     let consumed = consume(&mut consumer, &topic, &rows, expected)?;
     consumer.commit_sync()?;
-    let rows = Row::of_topic(&topic, &consumer)?;
+    let rows = PartitionRow::of_topic(&topic, &consumer)?;
     consumer.close()?;
 
     print(format_args!("\n{:<9} {:>12} {:>15} {:>10} {:>12}", "", "records", "bytes", "seconds", "records/s"))?;
@@ -102,7 +102,7 @@ fn send_and_consume(store: &dyn Store, options: &Options, input: &[u8]) -> Resul
     print(format_args!("\n{:<9} {:>12} {:>15} {:>10} {:>12}", "partition", "start", "end", "committed", "lag"))?;
     rows.iter().try_for_each(print)?;
     if consumed.records != expected {
-        let counts = (Grouped(expected), Grouped(consumed.records));
+        let counts = (WithCommas(expected), WithCommas(consumed.records));
         return Err(format!("the group lagged by {} records but consumed {}", counts.0, counts.1).into());
     }
     Ok(())
@@ -133,7 +133,7 @@ fn open_topic(store: &dyn Store, options: &Options) -> Result<TopicDescription> 
 fn send(store: &dyn Store, topic: &TopicDescription, input: &[u8]) -> Result<Throughput> {
     let producer = store.producer(ProducerConfig::new())?;
     let mut progress = Progress::new("sending", lines(input).count() as u64);
-    let watch = Watch::start();
+    let watch = Stopwatch::start();
     let mut acks = Vec::new();
     for line in lines(input) {
         let ack = producer.send(ProducerRecord::new(topic.name(), line).key(first_field(line)))?;
@@ -146,22 +146,22 @@ fn send(store: &dyn Store, topic: &TopicDescription, input: &[u8]) -> Result<Thr
         progress.step();
     }
     producer.flush()?;
-    let (count, mut records, mut bytes, mut refused) = (acks.len(), 0, 0, None);
-    for (at, (line, ack)) in lines(input).zip(acks).enumerate() {
+    let (count, mut records, mut bytes, mut first_failure) = (acks.len(), 0, 0, None);
+    for (index, (line, ack)) in lines(input).zip(acks).enumerate() {
         match ack.wait() {
             Ok(_) => {
                 records += 1;
                 bytes += line.len() as u64;
             }
             Err(error) => {
-                refused.get_or_insert((at + 1, error));
+                first_failure.get_or_insert((index + 1, error));
             }
         }
     }
     let sent = watch.stop(records, bytes);
     drop(progress);
     producer.close()?;
-    match refused {
+    match first_failure {
         None => Ok(sent),
         Some((number, error)) => {
             Err(format!("line {number}: {error}; {records} of {count} lines are in the log").into())
@@ -170,9 +170,14 @@ fn send(store: &dyn Store, topic: &TopicDescription, input: &[u8]) -> Result<Thr
 }
 
 /// Polls until the consumer has reached the end offset in `rows` for every partition.
-fn consume(consumer: &mut Consumer, topic: &TopicDescription, rows: &[Row], expected: u64) -> Result<Throughput> {
+fn consume(
+    consumer: &mut Consumer,
+    topic: &TopicDescription,
+    rows: &[PartitionRow],
+    expected: u64,
+) -> Result<Throughput> {
     let mut progress = Progress::new("consuming", expected);
-    let watch = Watch::start();
+    let watch = Stopwatch::start();
     consumer.subscribe(&[topic.name()])?;
     let (mut records, mut bytes) = (0, 0);
     let mut wait = Duration::ZERO; // the first poll joins the group; there may be nothing to wait for
@@ -191,7 +196,7 @@ fn consume(consumer: &mut Consumer, topic: &TopicDescription, rows: &[Row], expe
     Ok(watch.stop(records, bytes))
 }
 
-fn is_at_end(consumer: &mut Consumer, rows: &[Row]) -> thalweg::Result<bool> {
+fn is_at_end(consumer: &mut Consumer, rows: &[PartitionRow]) -> thalweg::Result<bool> {
     let assigned = consumer.assignment(); // on a cluster, the assignment takes a moment to arrive
     for row in rows {
         if !assigned.contains(&row.partition) || consumer.position(&row.partition)? < row.end {
@@ -212,15 +217,15 @@ fn first_field(line: &[u8]) -> &[u8] {
 }
 
 /// The offsets of one partition, as a row of the final report.
-struct Row {
+struct PartitionRow {
     partition: TopicPartition,
     start: Offset,
     end: Offset,
     committed: Option<Offset>,
 }
 
-impl Row {
-    fn of_topic(topic: &TopicDescription, consumer: &Consumer) -> thalweg::Result<Vec<Row>> {
+impl PartitionRow {
+    fn of_topic(topic: &TopicDescription, consumer: &Consumer) -> thalweg::Result<Vec<PartitionRow>> {
         let partitions: Vec<_> =
             (0..topic.partitions()).map(|number| TopicPartition::new(topic.name(), number)).collect();
         let starts = consumer.beginning_offsets(&partitions)?.into_iter();
@@ -228,7 +233,7 @@ impl Row {
         let committed = consumer.committed(&partitions)?.into_iter();
         let row =
             |(((partition, start), (_, end)), (_, committed)): (((_, _), (_, _)), (_, Option<OffsetAndMetadata>))| {
-                Row { partition, start, end, committed: committed.map(|committed| committed.offset()) }
+                PartitionRow { partition, start, end, committed: committed.map(|committed| committed.offset()) }
             };
         Ok(starts.zip(ends).zip(committed).map(row).collect())
     }
@@ -241,11 +246,11 @@ impl Row {
     }
 }
 
-impl fmt::Display for Row {
+impl fmt::Display for PartitionRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let number = |offset: Offset| Grouped(offset.unsigned_abs()).to_string();
+        let number = |offset: Offset| WithCommas(offset.unsigned_abs()).to_string();
         let committed = self.committed.map_or_else(|| "-".to_owned(), number);
-        let (start, end, lag) = (number(self.start), number(self.end), Grouped(self.lag()).to_string());
+        let (start, end, lag) = (number(self.start), number(self.end), WithCommas(self.lag()).to_string());
         write!(f, "{:>9} {start:>12} {end:>15} {committed:>10} {lag:>12}", self.partition.partition())
     }
 }
@@ -261,18 +266,18 @@ impl fmt::Display for Throughput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.elapsed.as_secs_f64();
         let rate = self.records as f64 / seconds.max(1e-9);
-        let (records, bytes, rate) = (Grouped(self.records), Grouped(self.bytes), Grouped(rate as u64));
+        let (records, bytes, rate) = (WithCommas(self.records), WithCommas(self.bytes), WithCommas(rate as u64));
         write!(f, "{:>12} {:>15} {seconds:>10.3} {:>12}", records.to_string(), bytes.to_string(), rate.to_string())
     }
 }
 
 /// Measures how long something takes.
-struct Watch(Instant);
+struct Stopwatch(Instant);
 
-impl Watch {
+impl Stopwatch {
     #[expect(clippy::disallowed_methods, reason = "the ban applies to the engine, whose tests control the clock")]
     fn start() -> Self {
-        Watch(Instant::now())
+        Stopwatch(Instant::now())
     }
 
     fn stop(&self, records: u64, bytes: u64) -> Throughput {
@@ -281,14 +286,14 @@ impl Watch {
 }
 
 /// Formats a number with commas as thousands separators.
-struct Grouped(u64);
+struct WithCommas(u64);
 
-impl fmt::Display for Grouped {
+impl fmt::Display for WithCommas {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digits = self.0.to_string();
-        for (at, digit) in digits.chars().enumerate() {
-            let behind = digits.len() - at;
-            if at > 0 && behind.is_multiple_of(3) {
+        for (index, digit) in digits.chars().enumerate() {
+            let remaining = digits.len() - index;
+            if index > 0 && remaining.is_multiple_of(3) {
                 f.write_str(",")?;
             }
             write!(f, "{digit}")?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
-use super::{Claims, Pool, sticky};
+use super::{OwnershipClaims, PartitionPool, sticky};
 use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
 use crate::primitive::Reader;
 use crate::sync::Arc;
@@ -50,14 +50,14 @@ impl PartitionAssignor for CooperativeStickyAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let pool = Pool::new(partition_counts, members, by_member_id);
-        let mut claims = Claims::new(&pool);
+        let pool = PartitionPool::new(partition_counts, members, by_member_id);
+        let mut claims = OwnershipClaims::new(&pool);
         for (member, subscription) in pool.members().enumerate() {
             claims.add(&pool, member, &subscription.owned_partitions, generation(subscription));
         }
-        let mut owners = sticky::share_out(&pool, &claims);
+        let mut owners = sticky::assign_owners(&pool, &claims);
         for (partition, owner) in owners.iter_mut().enumerate() {
-            *owner = owner.filter(|member| !claims.is_in_transfer(partition, *member));
+            *owner = owner.filter(|member| !claims.awaits_revocation(partition, *member));
         }
         pool.assignment(&owners)
     }

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
-use super::{Claims, Pool};
+use super::{OwnershipClaims, PartitionPool};
 
 /// Returns an owner for each partition, such that the members' partition counts differ by at most one and few
 /// partitions move.
@@ -11,36 +11,36 @@ use super::{Claims, Pool};
 /// A member keeps its previous partitions up to its quota, lowest partition numbers first. The remaining partitions are
 /// assigned round-robin, first to members below their quota and then to members that may have one extra. Follows
 /// Kafka's `AbstractStickyAssignor.ConstrainedAssignmentBuilder`.
-pub(super) fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> {
+pub(super) fn assign_owners(pool: &PartitionPool<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
     let mut owners = vec![None; pool.partition_count()];
     let Some(quota) = owners.len().checked_div(pool.members().len()) else { return owners };
     // The number of members that may get one partition more than the quota.
-    let mut larger_shares = owners.len() % pool.members().len();
-    let mut takers = Takers { quota, below_quota: VecDeque::new(), at_quota: VecDeque::new() };
+    let mut extra_partitions = owners.len() % pool.members().len();
+    let mut unfilled = UnfilledMembers { quota, below_quota: VecDeque::new(), at_quota: VecDeque::new() };
     for (member, mut owned) in claims.by_member(pool).into_iter().enumerate() {
-        let has_larger_share = quota < owned.len() && 0 < larger_shares;
-        larger_shares -= usize::from(has_larger_share);
-        keep_lowest(pool, &mut owned, quota + usize::from(has_larger_share));
+        let gets_extra = quota < owned.len() && 0 < extra_partitions;
+        extra_partitions -= usize::from(gets_extra);
+        keep_lowest(pool, &mut owned, quota + usize::from(gets_extra));
         owned.iter().for_each(|partition| owners[*partition] = Some(member));
-        takers.push(member, owned.len());
+        unfilled.push(member, owned.len());
     }
     for owner in owners.iter_mut().filter(|owner| owner.is_none()) {
         // The quotas and the extra partitions add up to the partition count, so a member is always available.
-        let Some((member, count)) = takers.pop() else { break };
+        let Some((member, count)) = unfilled.pop() else { break };
         *owner = Some(member);
-        takers.push(member, count + 1);
+        unfilled.push(member, count + 1);
     }
     owners
 }
 
 /// The members that can take more partitions, as pairs of member index and current partition count.
-struct Takers {
+struct UnfilledMembers {
     quota: usize,
     below_quota: VecDeque<(usize, usize)>,
     at_quota: VecDeque<(usize, usize)>,
 }
 
-impl Takers {
+impl UnfilledMembers {
     fn push(&mut self, member: usize, count: usize) {
         match count.cmp(&self.quota) {
             Ordering::Less => self.below_quota.push_back((member, count)),
@@ -55,7 +55,7 @@ impl Takers {
 }
 
 /// Truncates `owned` to the `count` partitions with the lowest partition numbers. The result is unordered.
-fn keep_lowest(pool: &Pool<'_>, owned: &mut Vec<usize>, count: usize) {
+fn keep_lowest(pool: &PartitionPool<'_>, owned: &mut Vec<usize>, count: usize) {
     if count < owned.len() {
         owned.select_nth_unstable_by_key(count, |partition| (pool.number_in_topic(*partition), *partition));
         owned.truncate(count);

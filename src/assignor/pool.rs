@@ -15,16 +15,16 @@ use crate::types::TopicPartition;
 /// Partitions are indexed in order of topic name and partition number. Members are indexed in the order that the
 /// assignor requests. An assignment is therefore a list with one owner for each partition index.
 #[derive(Debug)]
-pub(super) struct Pool<'p> {
+pub(super) struct PartitionPool<'p> {
     /// Each member with its position in the caller's list.
     members: Vec<(usize, &'p MemberSubscription)>,
-    topics: Vec<Topic<'p>>,
+    topics: Vec<SubscribedTopic<'p>>,
     topics_by_name: HashMap<&'p str, usize, RandomState>,
 }
 
 /// A topic that exists and has subscribers.
 #[derive(Debug)]
-pub(super) struct Topic<'p> {
+pub(super) struct SubscribedTopic<'p> {
     name: &'p Arc<str>,
     /// The pool index of the topic's partition 0. Its other partitions have the following indexes.
     first: usize,
@@ -34,14 +34,14 @@ pub(super) struct Topic<'p> {
     pub(super) subscribers: Vec<usize>,
 }
 
-impl Topic<'_> {
+impl SubscribedTopic<'_> {
     /// Returns the pool indexes of the topic's partitions.
     pub(super) fn partitions(&self) -> Range<usize> {
         self.first..self.first + self.count
     }
 }
 
-impl<'p> Pool<'p> {
+impl<'p> PartitionPool<'p> {
     pub(super) fn new(
         partition_counts: &'p BTreeMap<Arc<str>, i32>,
         members: &'p [MemberSubscription],
@@ -63,12 +63,12 @@ impl<'p> Pool<'p> {
         for (name, count) in partition_counts {
             let count = usize::try_from(*count).unwrap_or(0);
             if let Some(subscribers) = subscribers.remove(&**name).filter(|_| 0 < count) {
-                topics.push(Topic { name, first, count, subscribers });
+                topics.push(SubscribedTopic { name, first, count, subscribers });
                 first += count;
             }
         }
         let topics_by_name = topics.iter().enumerate().map(|(number, topic)| (&**topic.name, number)).collect();
-        Pool { members, topics, topics_by_name }
+        PartitionPool { members, topics, topics_by_name }
     }
 
     /// Returns the subscriptions in order of member index.
@@ -77,7 +77,7 @@ impl<'p> Pool<'p> {
     }
 
     /// Returns the topics, sorted by name.
-    pub(super) fn topics(&self) -> &[Topic<'p>] {
+    pub(super) fn topics(&self) -> &[SubscribedTopic<'p>] {
         &self.topics
     }
 
@@ -99,8 +99,8 @@ impl<'p> Pool<'p> {
 
     /// Converts a pool index to the partition number within its topic.
     pub(super) fn number_in_topic(&self, partition: usize) -> usize {
-        let behind = self.topics.partition_point(|topic| topic.first <= partition);
-        partition - self.topics[behind - 1].first
+        let next_topic = self.topics.partition_point(|topic| topic.first <= partition);
+        partition - self.topics[next_topic - 1].first
     }
 
     /// Converts the owner of each partition into a partition list for each member, in the caller's order of members.
@@ -109,8 +109,8 @@ impl<'p> Pool<'p> {
         for topic in &self.topics {
             for (owner, partition) in owners[topic.partitions()].iter().zip(0..) {
                 if let Some(owner) = *owner {
-                    let (place, _) = self.members[owner];
-                    assignment[place].push(TopicPartition::new(Arc::clone(topic.name), partition));
+                    let (position, _) = self.members[owner];
+                    assignment[position].push(TopicPartition::new(Arc::clone(topic.name), partition));
                 }
             }
         }

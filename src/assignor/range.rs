@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Pool;
+use super::PartitionPool;
 use super::pool::static_members_first;
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
@@ -37,12 +37,12 @@ impl PartitionAssignor for RangeAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let pool = Pool::new(partition_counts, members, static_members_first);
+        let pool = PartitionPool::new(partition_counts, members, static_members_first);
         let mut owners = Vec::with_capacity(pool.partition_count());
         for topic in pool.topics() {
             let (len, longer) = (topic.count / topic.subscribers.len(), topic.count % topic.subscribers.len());
-            for (place, member) in topic.subscribers.iter().enumerate() {
-                let len = len + usize::from(place < longer);
+            for (index, member) in topic.subscribers.iter().enumerate() {
+                let len = len + usize::from(index < longer);
                 owners.extend(std::iter::repeat_n(Some(*member), len));
             }
         }

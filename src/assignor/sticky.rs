@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
-use super::{Claims, Pool, heterogeneous, homogeneous, read_partitions, write_partitions};
+use super::{OwnershipClaims, PartitionPool, heterogeneous, homogeneous, read_partitions, write_partitions};
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::sync::Arc;
@@ -55,24 +55,24 @@ impl PartitionAssignor for StickyAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let pool = Pool::new(partition_counts, members, by_member_id);
-        let mut claims = Claims::new(&pool);
+        let pool = PartitionPool::new(partition_counts, members, by_member_id);
+        let mut claims = OwnershipClaims::new(&pool);
         for (member, subscription) in pool.members().enumerate() {
             let user_data = subscription.user_data.as_deref().unwrap_or_default();
             // A member whose user data cannot be decoded is treated as having owned no partitions.
             let (partitions, generation) = read_user_data(user_data).unwrap_or_default();
             claims.add(&pool, member, &partitions, generation);
         }
-        pool.assignment(&share_out(&pool, &claims))
+        pool.assignment(&assign_owners(&pool, &claims))
     }
 }
 
 /// Returns a balanced and sticky choice of owner for each partition. Follows Kafka's `AbstractStickyAssignor`.
-pub(super) fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> {
+pub(super) fn assign_owners(pool: &PartitionPool<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
     if pool.has_equal_subscriptions() {
-        homogeneous::share_out(pool, claims)
+        homogeneous::assign_owners(pool, claims)
     } else {
-        heterogeneous::share_out(pool, claims, |topic| topic.subscribers.len())
+        heterogeneous::assign_owners(pool, claims, |topic| topic.subscribers.len())
     }
 }
 

@@ -12,7 +12,7 @@ use crate::types::TopicPartition;
 
 /// A simulated group that runs an assignor through successive rebalances.
 #[derive(Clone, Debug)]
-struct Group {
+struct SimulatedGroup {
     assignor: Arc<dyn PartitionAssignor>,
     partition_counts: BTreeMap<Arc<str>, i32>,
     /// The members, with the partitions that they currently own.
@@ -20,11 +20,11 @@ struct Group {
     generation: i32,
 }
 
-impl Group {
+impl SimulatedGroup {
     /// Creates an empty group. `topics` lists names and partition counts, as in `t0:3 t1:2`.
     fn new(assignor: &str, topics: &str) -> Self {
         let topics = topics.split(' ').map(|topic| topic.split_once(':').unwrap());
-        Group {
+        SimulatedGroup {
             assignor: client_assignor(assignor).or_else(|| server_assignor(assignor)).unwrap(),
             partition_counts: topics.map(|(name, count)| (name.into(), count.parse().unwrap())).collect(),
             members: Vec::new(),
@@ -79,10 +79,10 @@ impl Group {
 }
 
 /// Formats the assignment as `a t-0 t-1, b t-2`.
-impl std::fmt::Display for Group {
+impl std::fmt::Display for SimulatedGroup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for (place, member) in self.members.iter().enumerate() {
-            f.write_str(if place == 0 { "" } else { ", " })?;
+        for (index, member) in self.members.iter().enumerate() {
+            f.write_str(if index == 0 { "" } else { ", " })?;
             f.write_str(&member.member_id)?;
             member.owned_partitions.iter().try_for_each(|partition| write!(f, " {partition}"))?;
         }
@@ -162,7 +162,7 @@ const EXAMPLES: &[Example] = &[
 #[test]
 fn assignments_match_worked_examples() {
     for (name, assignor, topics, rounds) in EXAMPLES {
-        let mut group = Group::new(assignor, topics);
+        let mut group = SimulatedGroup::new(assignor, topics);
         for (members, expected) in *rounds {
             group.set_members(members);
             group.rebalance();
@@ -175,7 +175,7 @@ fn assignments_match_worked_examples() {
 fn highest_generation_wins_conflicting_claims() {
     type Claim = (std::ops::Range<i32>, i32);
     let after = |assignor, a: Claim, b: Claim| {
-        let mut group = Group::new(assignor, "t:6");
+        let mut group = SimulatedGroup::new(assignor, "t:6");
         group.set_members("A B");
         for (member, (partitions, generation)) in group.members.iter_mut().zip([a, b]) {
             member.owned_partitions = partitions.map(|partition| TopicPartition::new("t", partition)).collect();
@@ -194,19 +194,19 @@ fn highest_generation_wins_conflicting_claims() {
 
 /// A random change to a group. `topics` is a bit set, and indexes are taken modulo the number of members or topics.
 #[derive(Clone, Copy, Debug)]
-enum Change {
+enum GroupChange {
     Join { id: u8, topics: u8 },
-    Leave { place: usize },
-    Subscribe { place: usize, topics: u8 },
+    Leave { index: usize },
+    Subscribe { index: usize, topics: u8 },
     AddPartition { topic: usize },
 }
 
-fn changes(topics: impl Strategy<Value = u8> + Clone + 'static) -> impl Strategy<Value = Vec<Change>> {
+fn changes(topics: impl Strategy<Value = u8> + Clone + 'static) -> impl Strategy<Value = Vec<GroupChange>> {
     let change = prop_oneof![
-        3 => (any::<u8>(), topics.clone()).prop_map(|(id, topics)| Change::Join { id, topics }),
-        1 => any::<usize>().prop_map(|place| Change::Leave { place }),
-        1 => (any::<usize>(), topics).prop_map(|(place, topics)| Change::Subscribe { place, topics }),
-        1 => any::<usize>().prop_map(|topic| Change::AddPartition { topic }),
+        3 => (any::<u8>(), topics.clone()).prop_map(|(id, topics)| GroupChange::Join { id, topics }),
+        1 => any::<usize>().prop_map(|index| GroupChange::Leave { index }),
+        1 => (any::<usize>(), topics).prop_map(|(index, topics)| GroupChange::Subscribe { index, topics }),
+        1 => any::<usize>().prop_map(|topic| GroupChange::AddPartition { topic }),
     ];
     proptest::collection::vec(change, 1..20)
 }
@@ -215,10 +215,10 @@ fn partition_counts() -> impl Strategy<Value = Vec<i32>> {
     proptest::collection::vec(0..9, 1..6)
 }
 
-impl Group {
+impl SimulatedGroup {
     fn with_partition_counts(assignor: &str, counts: &[i32]) -> Self {
         let topics: Vec<_> = counts.iter().enumerate().map(|(topic, count)| format!("t{topic}:{count}")).collect();
-        Group::new(assignor, &topics.join(" "))
+        SimulatedGroup::new(assignor, &topics.join(" "))
     }
 
     /// Returns the topic names for a bit set. Some of these topics may not exist.
@@ -226,24 +226,24 @@ impl Group {
         (0..8).filter(move |bit| bits & (1 << bit) != 0).map(|bit| format!("t{bit}"))
     }
 
-    fn change(&mut self, change: Change) {
+    fn change(&mut self, change: GroupChange) {
         let member_count = self.members.len();
         match change {
-            Change::Join { id, topics } => {
-                let member = MemberSubscription::new(format!("{id:02x}"), Group::topics(topics));
+            GroupChange::Join { id, topics } => {
+                let member = MemberSubscription::new(format!("{id:02x}"), SimulatedGroup::topics(topics));
                 if self.members.iter().all(|other| other.member_id != member.member_id) {
                     self.members.push(member);
                 }
             }
-            Change::Leave { place } if 0 < member_count => drop(self.members.remove(place % member_count)),
-            Change::Subscribe { place, topics } if 0 < member_count => {
-                self.members[place % member_count].topics = Group::topics(topics).map(Into::into).collect();
+            GroupChange::Leave { index } if 0 < member_count => drop(self.members.remove(index % member_count)),
+            GroupChange::Subscribe { index, topics } if 0 < member_count => {
+                self.members[index % member_count].topics = SimulatedGroup::topics(topics).map(Into::into).collect();
             }
-            Change::AddPartition { topic } => {
+            GroupChange::AddPartition { topic } => {
                 let topic = topic % self.partition_counts.len();
                 *self.partition_counts.values_mut().nth(topic).unwrap() += 1;
             }
-            Change::Leave { .. } | Change::Subscribe { .. } => {}
+            GroupChange::Leave { .. } | GroupChange::Subscribe { .. } => {}
         }
     }
 
@@ -261,7 +261,7 @@ impl Group {
 
     /// Rebalances until the assignment is stable, and checks each round. An eager assignor must be stable after one
     /// round. A cooperative one can need more than two if subscriptions differ.
-    fn settle(&mut self) {
+    fn rebalance_until_stable(&mut self) {
         let rounds_max = if self.is_cooperative() { 6 } else { 2 };
         for _ in 0..rounds_max {
             let before = self.owners();
@@ -300,9 +300,10 @@ impl Group {
     fn check_balance(&self) {
         for giver in &self.members {
             for taker in &self.members {
-                let wants = |partition: &TopicPartition| taker.topics.iter().any(|topic| **topic == *partition.topic());
+                let subscribes_to =
+                    |partition: &TopicPartition| taker.topics.iter().any(|topic| **topic == *partition.topic());
                 let is_balanced = giver.owned_partitions.len() <= taker.owned_partitions.len() + 1;
-                assert!(is_balanced || !giver.owned_partitions.iter().any(wants), "{self}");
+                assert!(is_balanced || !giver.owned_partitions.iter().any(subscribes_to), "{self}");
             }
         }
     }
@@ -315,13 +316,13 @@ proptest! {
         counts in partition_counts(),
         changes in changes(any::<u8>()),
     ) {
-        let mut group = Group::with_partition_counts(assignor, &counts);
+        let mut group = SimulatedGroup::with_partition_counts(assignor, &counts);
         for change in changes {
             group.change(change);
             let mut in_other_order = group.clone();
             in_other_order.members.reverse();
-            group.settle();
-            in_other_order.settle();
+            group.rebalance_until_stable();
+            in_other_order.rebalance_until_stable();
             prop_assert_eq!(group.owners(), in_other_order.owners());
             if !["range", "roundrobin"].contains(&assignor) {
                 group.check_balance();
@@ -335,12 +336,12 @@ proptest! {
         counts in partition_counts(),
         changes in changes(Just(u8::MAX)),
     ) {
-        let mut group = Group::with_partition_counts(assignor, &counts);
+        let mut group = SimulatedGroup::with_partition_counts(assignor, &counts);
         for change in changes {
             let before = group.clone();
             group.change(change);
-            group.settle();
-            let is_in = |group: &Group, id: &str| group.members.iter().any(|member| member.member_id == id);
+            group.rebalance_until_stable();
+            let is_in = |group: &SimulatedGroup, id: &str| group.members.iter().any(|member| member.member_id == id);
             let owners = group.owners();
             for (partition, owner_before) in before.owners() {
                 let owner = owners.get(&partition);
@@ -352,9 +353,9 @@ proptest! {
 
     #[test]
     fn round_robin_is_balanced_with_equal_subscriptions(counts in partition_counts(), member_count in 1..9_u8) {
-        let mut group = Group::with_partition_counts("roundrobin", &counts);
-        (0..member_count).for_each(|id| group.change(Change::Join { id, topics: u8::MAX }));
-        group.settle();
+        let mut group = SimulatedGroup::with_partition_counts("roundrobin", &counts);
+        (0..member_count).for_each(|id| group.change(GroupChange::Join { id, topics: u8::MAX }));
+        group.rebalance_until_stable();
         group.check_balance();
     }
 }

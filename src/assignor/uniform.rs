@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
-use super::{Claims, Pool, heterogeneous};
+use super::{OwnershipClaims, PartitionPool, heterogeneous};
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
@@ -25,17 +25,17 @@ impl PartitionAssignor for UniformAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let pool = Pool::new(partition_counts, members, by_member_id);
-        let mut claims = Claims::new(&pool);
+        let pool = PartitionPool::new(partition_counts, members, by_member_id);
+        let mut claims = OwnershipClaims::new(&pool);
         for (member, subscription) in pool.members().enumerate() {
             claims.add(&pool, member, &subscription.owned_partitions, None);
         }
         let owners = if pool.has_equal_subscriptions() {
-            share_out(&pool, &claims)
+            assign_homogeneous(&pool, &claims)
         } else {
             // Topics with the most partitions per subscriber come first. The ratio is fixed-point, with 32 fractional
             // bits.
-            heterogeneous::share_out(&pool, &claims, |topic| {
+            heterogeneous::assign_owners(&pool, &claims, |topic| {
                 let per_subscriber = ((topic.count as u64) << 32) / topic.subscribers.len() as u64;
                 (Reverse(per_subscriber), topic.subscribers.len())
             })
@@ -48,24 +48,24 @@ impl PartitionAssignor for UniformAssignor {
 ///
 /// A member keeps its previous partitions up to its quota. The remaining partitions fill the members below their quota,
 /// one member after another. Follows Kafka's `UniformHomogeneousAssignmentBuilder`.
-fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> {
+fn assign_homogeneous(pool: &PartitionPool<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
     let member_count = pool.members().len();
     let mut owners = vec![None; pool.partition_count()];
     let Some(quota) = owners.len().checked_div(member_count) else { return owners };
     // The number of members that may get one partition more than the quota.
-    let mut larger_shares = owners.len() % member_count;
+    let mut extra_partitions = owners.len() % member_count;
     let mut free: Vec<_> = (0..owners.len()).filter(|partition| claims.owner(*partition).is_none()).collect();
-    let mut rooms = Vec::new();
+    let mut deficits = Vec::new();
     for (member, owned) in claims.by_member(pool).iter().enumerate() {
-        let (kept, released) = owned.split_at(owned.len().min(quota + usize::from(0 < larger_shares)));
+        let (kept, released) = owned.split_at(owned.len().min(quota + usize::from(0 < extra_partitions)));
         kept.iter().for_each(|partition| owners[*partition] = Some(member));
         free.extend_from_slice(released);
         // An extra partition goes to a member that already has one, or else to the last members.
-        let has_larger_share = 0 < larger_shares && (quota < kept.len() || member_count - member <= larger_shares);
-        larger_shares -= usize::from(has_larger_share);
-        rooms.push(quota + usize::from(has_larger_share) - kept.len());
+        let gets_extra = 0 < extra_partitions && (quota < kept.len() || member_count - member <= extra_partitions);
+        extra_partitions -= usize::from(gets_extra);
+        deficits.push(quota + usize::from(gets_extra) - kept.len());
     }
-    let takers = rooms.iter().enumerate().flat_map(|(member, room)| std::iter::repeat_n(member, *room));
+    let takers = deficits.iter().enumerate().flat_map(|(member, deficit)| std::iter::repeat_n(member, *deficit));
     for (partition, member) in free.into_iter().zip(takers) {
         owners[partition] = Some(member);
     }

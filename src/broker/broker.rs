@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::background::threads::{Background, Schedule, Threads};
-use super::directory::backup::{copy_directory, has_backup_mark, remove_backup_mark};
+use super::background::threads::{BackgroundMode, TaskSchedule, Threads};
+use super::directory::backup::{copy_directory, has_backup_marker, remove_backup_marker};
 use super::directory::data_directory::DataDirectory;
 use super::directory::producer_ids::ProducerIds;
 use super::engine::Engine;
@@ -11,13 +11,14 @@ use super::monitoring::publisher::Publisher;
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::Coordinator;
-use crate::log::{Urgency, Usage};
+use crate::group::GroupCoordinator;
+use crate::log::{DiskUsage, ReclaimUrgency};
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
-use crate::sys::{Disk, OpenFiles, Process, RealDisk, Reserve};
+use crate::sys::{Disk, ForkGuard, OpenFiles, RealDisk, Reserve};
 use crate::topic::{
-    CheckpointReport, Compaction, FetchLimits, Flusher, Partition, RecoveryReport, TopicDescription, TopicPlace, Topics,
+    CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, Partition, RecoveryReport,
+    TopicDescription, Topics,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
@@ -48,12 +49,12 @@ pub struct Broker {
     engine: Arc<Engine>,
     recovery: RecoveryReport,
     /// `None` after shutdown. Calls that use the directory hold the read lock, so shutdown waits for them.
-    open: RwLock<Option<Open>>,
+    open: RwLock<Option<BrokerResources>>,
 }
 
 /// The resources that shutdown releases. Fields are dropped in declaration order, so the directory is unlocked last.
 #[derive(Debug)]
-struct Open {
+struct BrokerResources {
     threads: Threads,
     reserve: Arc<Reserve>,
     directory: DataDirectory,
@@ -104,16 +105,16 @@ impl Broker {
             .map_err(|error| Error::io("resolve the path of the data directory", path, error))?;
         Broker::open_configured(
             &path,
-            Arc::new(RealDisk::reading(config.get_read_mode()).with_barrier(config.get_sync_barrier())),
+            Arc::new(RealDisk::with_read_mode(config.get_read_mode()).with_barrier(config.get_sync_barrier())),
             Arc::new(SystemClock),
             config,
-            Background::Threads,
+            BackgroundMode::Threads,
         )
     }
 
     #[cfg(test)]
     pub(crate) fn open_on(path: &Path, disk: Arc<dyn Disk>, clock: Arc<dyn Clock>) -> Result<Self> {
-        Broker::open_configured(path, disk, clock, BrokerConfig::new(), Background::Threads)
+        Broker::open_configured(path, disk, clock, BrokerConfig::new(), BackgroundMode::Threads)
     }
 
     pub(crate) fn open_configured(
@@ -121,27 +122,27 @@ impl Broker {
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
         config: BrokerConfig,
-        background: Background,
+        background: BackgroundMode,
     ) -> Result<Self> {
-        let began = clock.instant();
+        let started_at = clock.instant();
         let directory = DataDirectory::open(path, Arc::clone(&disk))?;
         let handles_max = config.get_max_open_files().unwrap_or_else(OpenFiles::handles_max_default);
         let flusher = Arc::new(Flusher::new(handles_max));
-        let (timer, lingering) = (Arc::<Timer>::default(), Arc::<Timer>::default());
+        let (timer, linger_timer) = (Arc::<Timer>::default(), Arc::<Timer>::default());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
         let mut threads = Threads::start(
             background,
             Arc::clone(&flusher),
-            [&timer, &lingering].map(Arc::clone),
+            [&timer, &linger_timer].map(Arc::clone),
             Arc::clone(&clock),
             Arc::clone(&disk),
             Arc::clone(&open_files),
         )
         .map_err(|error| Error::io("start the background threads of", path, error))?;
-        let usage = Arc::new(Usage::new(config.get_store_max_bytes()));
+        let usage = Arc::new(DiskUsage::new(config.get_store_max_bytes()));
         let reserve = Arc::new(Reserve::open(&disk, path, config.get_store_reserve_bytes()));
         let deadlines = Deadlines::new(&timer);
-        let place = TopicPlace {
+        let layout = DirectoryLayout {
             dir: path.into(),
             disk,
             open_files: Arc::clone(&open_files),
@@ -157,27 +158,29 @@ impl Broker {
             }),
             portable_names: config.get_portable_topic_names() || cfg!(any(windows, target_vendor = "apple")),
         };
-        let (topics, mut recovery) = Topics::open(place, Compaction::new(&config), directory.left_by)?;
+        let (topics, mut recovery) = Topics::open(layout, CompactionManager::new(&config), directory.previous_exit)?;
         let topics = Arc::new(topics);
         // Recovery can truncate a log even after a clean shutdown, if the device has lost synced data.
-        let is_cut = |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);
-        let may_have_lost = |partition: &_| !directory.clean || is_cut(partition);
+        let was_truncated =
+            |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);
+        let may_have_lost = |partition: &_| !directory.clean || was_truncated(partition);
         // Load transactions before groups, because their outcomes decide which committed offsets are valid.
-        let is_backup = has_backup_mark(&directory)?;
-        let transactions = TransactionCoordinator::open(&topics, &clock, &lingering, &config, is_backup)?;
+        let is_backup = has_backup_marker(&directory)?;
+        let transactions = TransactionCoordinator::open(&topics, &clock, &linger_timer, &config, is_backup)?;
         if is_backup && !transactions.has_unrecorded_abort() {
-            remove_backup_mark(&directory)?;
+            remove_backup_marker(&directory)?;
         }
         let resumed = transactions.resumed_producers();
         // The coordinator writes group metadata from timer tasks, so it uses the timer whose tasks may block on disk
         // I/O.
-        let (coordinator, clamped) = Coordinator::open(&topics, &clock, &lingering, &config, &resumed, may_have_lost)?;
-        transactions.begin(&coordinator);
+        let (coordinator, clamped) =
+            GroupCoordinator::open(&topics, &clock, &linger_timer, &config, &resumed, may_have_lost)?;
+        transactions.start(&coordinator);
         let (shares, clamped_shares) =
-            ShareGroups::open(&topics, &coordinator, &clock, &lingering, &config, may_have_lost)?;
-        for (name, error) in shares.damage() {
+            ShareGroups::open(&topics, &coordinator, &clock, &linger_timer, &config, may_have_lost)?;
+        for (name, error) in shares.corruption() {
             // Corruption that the log's own recovery found is already in the report.
-            let is_reported = topics.partition(&name).is_ok_and(|found| found.check_goes_on().is_err());
+            let is_reported = topics.partition(&name).is_ok_and(|found| found.check_active().is_err());
             if !is_reported {
                 recovery.failed.push(error);
             }
@@ -185,27 +188,29 @@ impl Broker {
         topics.shrink_workspace();
         shares.prune(); // a short-lived process would never reach the periodic pruning
         threads
-            .clean(
+            .start_cleaner(
                 Arc::clone(&topics),
                 Arc::clone(&coordinator),
                 Arc::clone(&shares),
                 Arc::clone(&clock),
-                Schedule::new(&config, began),
+                TaskSchedule::new(&config, started_at),
             )
             .map_err(|error| Error::io("start the background threads of", path, error))?;
         crate::share::upgrade_dead_letter_topics(&topics);
-        let schedule = crate::schedule::Schedule::open(&topics, &coordinator, &clock, &lingering, &config);
-        let forget = |topic: &str| schedule.forget_topic(topic).and_then(|()| coordinator.forget_topic(topic));
+        let schedule = crate::schedule::Schedule::open(&topics, &coordinator, &clock, &linger_timer, &config);
+        let forget = |topic: &str| {
+            schedule.invalidate_deleted_topic(topic).and_then(|()| coordinator.delete_topic_offsets(topic))
+        };
         topics.finish_deletions(forget, &mut recovery); // the share state of deleted topics was dropped above
         if recovery.is_whole() {
             // The marker lets the next open skip full recovery, so write it only if no partition was left unrecovered.
-            open_files.running.leave(&directory.disk, path);
+            open_files.running.create(&directory.disk, path);
         }
-        threads.settle(&topics).map_err(|error| Error::io("start the background threads of", path, error))?;
+        threads.start_tail_sync(&topics).map_err(|error| Error::io("start the background threads of", path, error))?;
         recovery.created = directory.created;
         recovery.clean = directory.clean;
         recovery.clamped_offsets = clamped + clamped_shares;
-        recovery.elapsed = clock.instant().duration_since(began);
+        recovery.elapsed = clock.instant().duration_since(started_at);
         let closed = AtomicBool::new(false);
         let producer_ids = ProducerIds::new(Arc::clone(&directory.disk), path, Arc::clone(&reserve));
         recovery.damaged_files.extend(directory.damaged_file().into_iter().chain(producer_ids.damaged_file()));
@@ -217,25 +222,26 @@ impl Broker {
             schedule,
             clock,
             timer,
-            lingering,
+            linger_timer,
             deadlines,
             config,
             producer_ids,
             schemas: Mutex::default(),
-            consumers: AtomicU64::new(0),
+            consumers_created: AtomicU64::new(0),
             mirrors: Mutex::default(),
-            committers: Arc::default(),
+            auto_commit_consumers: Arc::default(),
             closed,
-            process: Process::current(),
+            process: ForkGuard::current(),
         });
         if engine.config.get_metrics_file() || cfg!(feature = "metrics") {
-            let file_in = engine.config.get_metrics_file().then(|| (Arc::clone(&directory.disk), path.to_owned()));
-            let publisher = Publisher { engine: Arc::clone(&engine), recovery: recovery.clone(), file_in };
+            let file_location =
+                engine.config.get_metrics_file().then(|| (Arc::clone(&directory.disk), path.to_owned()));
+            let publisher = Publisher { engine: Arc::clone(&engine), recovery: recovery.clone(), file_location };
             threads
-                .publish(publisher, engine.config.get_metrics_interval())
+                .start_metrics(publisher, engine.config.get_metrics_interval())
                 .map_err(|error| Error::io("start the background threads of", path, error))?;
         }
-        Ok(Broker { engine, recovery, open: RwLock::new(Some(Open { threads, reserve, directory })) })
+        Ok(Broker { engine, recovery, open: RwLock::new(Some(BrokerResources { threads, reserve, directory })) })
     }
 
     /// Returns a report of what was found and recovered when the directory was opened.
@@ -277,9 +283,9 @@ impl Broker {
     /// The error of the first partition whose records could not be deleted. The other partitions are still processed.
     pub fn enforce_retention(&self) -> Result<u64> {
         self.engine.check_open()?;
-        let (finished, freeing) = self.engine.shares.free_finished(Urgency::Routine);
+        let (finished, freeing) = self.engine.shares.free_finished(ReclaimUrgency::Routine);
         let (removed, outcome) = self.engine.topics.enforce_retention();
-        self.engine.coordinator.note_deletions();
+        self.engine.coordinator.report_unread_deletions();
         freeing.and(outcome).map(|()| finished + removed.bytes)
     }
 
@@ -319,7 +325,7 @@ impl Broker {
         self.engine.check_open()?;
         let open = self.open.read();
         let open = open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?;
-        let holds = (self.engine.shares.hold_for_backup(), self.engine.transactions.hold_commits());
+        let holds = (self.engine.shares.hold_for_backup(), self.engine.transactions.block_commits());
         copy_directory(&open.directory, &self.engine.topics, target.as_ref(), holds)
     }
 
@@ -391,9 +397,9 @@ impl Broker {
     /// The same as [`close`](Broker::close).
     pub fn shutdown(&self) -> Result<()> {
         self.engine.check_process()?; // before locking: in a forked child, the lock may be held forever
-        let Some(Open { threads, reserve, directory }) = self.open.write().take() else { return Ok(()) };
+        let Some(BrokerResources { threads, reserve, directory }) = self.open.write().take() else { return Ok(()) };
         self.engine.closed.store(true, Ordering::Release);
-        let consumers = Arc::strong_count(&self.engine.committers) - 1;
+        let consumers = Arc::strong_count(&self.engine.auto_commit_consumers) - 1;
         if consumers > 0 {
             // The broker cannot commit for them, because only the application knows which records it has processed.
             tracing::warn!(
@@ -403,10 +409,10 @@ impl Broker {
         }
         self.engine.topics.usage().wake_all(); // wakes writers that wait for free space
         self.engine.schedule.close(); // while its progress can still be written
-        self.engine.coordinator.note_deletions();
+        self.engine.coordinator.report_unread_deletions();
         self.engine.shares.close();
         self.engine.coordinator.close();
-        self.engine.lingering.run_now(&*self.engine.clock); // producers write their open batches
+        self.engine.linger_timer.run_now(&*self.engine.clock); // producers write their open batches
         self.engine.transactions.close(); // aborts the transactions that are still open
         let closed = self.engine.topics.close();
         self.engine.topics.close_files();
@@ -428,7 +434,7 @@ impl Drop for Broker {
     fn drop(&mut self) {
         if self.engine.check_process().is_err() {
             if let Some(open) = self.open.get_mut().take() {
-                open.directory.hold.release();
+                open.directory.lock.release();
                 std::mem::forget(open); // the threads exist only in the parent, so they cannot be joined
             }
         } else if let Err(error) = self.shutdown() {
@@ -441,7 +447,7 @@ impl Drop for Broker {
 mod tests {
     use super::*;
     use crate::client::ProducerRecord;
-    use crate::config::logged;
+    use crate::config::capture_log;
     use crate::config::{AutoOffsetReset, ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::consumer::Consumer;
     use crate::sys::FaultyDisk;
@@ -497,7 +503,7 @@ mod tests {
     #[test]
     fn close_warns_about_open_auto_commit_consumers() {
         let closed = |order: fn(Broker, Vec<Consumer>)| {
-            let lines = logged(|| {
+            let lines = capture_log(|| {
                 let dir = tempfile::tempdir().unwrap();
                 let broker = Broker::open(dir.path()).unwrap();
                 let configs =

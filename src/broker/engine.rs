@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::directory::producer_ids::ProducerIds;
-use super::schemas::KnownSchemas;
+use super::schemas::SchemaCache;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::Coordinator;
+use crate::group::GroupCoordinator;
 use crate::schedule::Schedule;
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
-use crate::sys::Process;
+use crate::sys::ForkGuard;
 use crate::topic::Topics;
 use crate::transaction::TransactionCoordinator;
 use crate::wait::{Deadlines, Timer};
@@ -21,7 +21,7 @@ use crate::wait::{Deadlines, Timer};
 /// then fail.
 pub(crate) struct Engine {
     pub(crate) topics: Arc<Topics>,
-    pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) coordinator: Arc<GroupCoordinator>,
     pub(crate) shares: Arc<ShareGroups>,
     pub(crate) transactions: Arc<TransactionCoordinator>,
     /// Records that are scheduled for later delivery.
@@ -30,28 +30,28 @@ pub(crate) struct Engine {
     /// The timer for short tasks that never block on disk I/O.
     pub(crate) timer: Arc<Timer>,
     /// The timer for tasks that may block on disk I/O, such as writing batches whose linger time has passed.
-    pub(crate) lingering: Arc<Timer>,
+    pub(crate) linger_timer: Arc<Timer>,
     /// The deadlines of async waits, driven by `timer`.
     pub(crate) deadlines: Arc<Deadlines>,
     pub(crate) config: BrokerConfig,
     pub(crate) producer_ids: ProducerIds,
-    pub(super) schemas: Mutex<KnownSchemas>,
+    pub(super) schemas: Mutex<SchemaCache>,
     /// Number of consumers created so far, used to generate their client ids.
-    pub(crate) consumers: AtomicU64,
+    pub(crate) consumers_created: AtomicU64,
     /// The statistics of each mirror to a Kafka cluster, keyed by mirror id.
-    pub(crate) mirrors: Mutex<BTreeMap<String, MirrorCounts>>,
+    pub(crate) mirrors: Mutex<BTreeMap<String, MirrorMetrics>>,
     /// Every consumer with automatic commits holds a clone, so the reference count gives their number at shutdown.
-    pub(crate) committers: Arc<()>,
+    pub(crate) auto_commit_consumers: Arc<()>,
     /// Set once at the start of shutdown, before any component is closed.
     pub(super) closed: AtomicBool,
     /// The process that opened the broker and runs its threads, for detecting use after a fork.
-    pub(super) process: Process,
+    pub(super) process: ForkGuard,
 }
 
 /// The statistics of one mirror, for metrics.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MirrorCounts {
-    pub(crate) handed_over: u64,
+pub(crate) struct MirrorMetrics {
+    pub(crate) mirrored: u64,
     pub(crate) backlog: u64,
     pub(crate) lag: std::time::Duration,
     pub(crate) lost: u64,
@@ -69,7 +69,7 @@ impl fmt::Debug for Engine {
 }
 
 impl Engine {
-    /// Fails in a child process that was forked from the broker's process. See [`Process`].
+    /// Fails in a child process that was forked from the broker's process. See [`ForkGuard`].
     pub(crate) fn check_process(&self) -> Result<()> {
         self.process.check().map_err(Error::illegal_state)
     }

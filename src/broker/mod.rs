@@ -7,7 +7,7 @@
 //! | `.lock` | locked while a broker has the directory open; contains its process id |
 //! | `meta.properties` | Kafka's file that identifies a data directory |
 //! | `.kafka_cleanshutdown` | the clean-shutdown marker; exists from a clean close until the next open |
-//! | `thalweg.running` | exists while a broker is running, see [`RunningMark`](crate::sys::RunningMark) |
+//! | `thalweg.running` | exists while a broker is running, see [`RunningMarker`](crate::sys::RunningMarker) |
 //! | `thalweg.reserve`, `thalweg.reserve.0` and so on | reserved space and inodes, so that deletions work on a full disk |
 //! | topics and partitions | see [`crate::topic`] |
 
@@ -26,10 +26,10 @@ mod schemas;
 pub use admin::compaction::Compacted;
 pub use admin::groups::OffsetReset;
 #[cfg(feature = "simulation")]
-pub(crate) use background::threads::Background;
+pub(crate) use background::threads::BackgroundMode;
 pub use broker::Broker;
 pub(crate) use engine::Engine;
 #[cfg(feature = "kafka")]
-pub(crate) use engine::MirrorCounts;
+pub(crate) use engine::MirrorMetrics;
 pub use monitoring::stats::BrokerStats;
 pub use read_only::ReadOnlyBroker;

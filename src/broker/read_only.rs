@@ -8,12 +8,12 @@ use super::directory::data_directory::check_is_data_directory;
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{GroupDescription, GroupListing, RecordedGroups};
-use crate::schedule::recorded_overdue;
-use crate::share::{ShareGroupDescription, describe_all_recorded, describe_recorded};
+use crate::group::{GroupDescription, GroupListing, GroupsSnapshot};
+use crate::schedule::read_overdue_counts;
+use crate::share::{ShareGroupDescription, describe_all_stored_groups, describe_stored_group};
 use crate::sync::{Arc, AtomicU64};
 use crate::sys::{Disk, OpenFiles, RealDisk};
-use crate::topic::{FetchLimits, Flusher, Partition, TopicDescription, TopicPlace};
+use crate::topic::{DirectoryLayout, FetchLimits, Flusher, Partition, TopicDescription};
 use crate::types::{Offset, TopicPartition};
 
 /// Read-only access to a data directory, even while a broker in this or another process has it open.
@@ -50,7 +50,7 @@ use crate::types::{Offset, TopicPartition};
 /// ```
 #[derive(Debug)]
 pub struct ReadOnlyBroker {
-    place: TopicPlace,
+    layout: DirectoryLayout,
 }
 
 impl ReadOnlyBroker {
@@ -80,11 +80,11 @@ impl ReadOnlyBroker {
         let path = std::path::absolute(path)
             .map_err(|error| Error::io("resolve the path of the data directory", path, error))?;
         let (disk, clock): (Arc<dyn Disk>, Arc<dyn Clock>) =
-            (Arc::new(RealDisk::reading(config.get_read_mode())), Arc::new(SystemClock));
+            (Arc::new(RealDisk::with_read_mode(config.get_read_mode())), Arc::new(SystemClock));
         check_is_data_directory(&path, &*disk)?;
         let handles_max = config.get_max_open_files().unwrap_or_else(OpenFiles::handles_max_default);
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
-        let place = TopicPlace {
+        let layout = DirectoryLayout {
             dir: path.into(),
             disk,
             open_files,
@@ -100,11 +100,11 @@ impl ReadOnlyBroker {
             }),
             portable_names: false,
         };
-        Ok(ReadOnlyBroker { place })
+        Ok(ReadOnlyBroker { layout })
     }
 
-    pub(crate) fn place(&self) -> &TopicPlace {
-        &self.place
+    pub(crate) fn layout(&self) -> &DirectoryLayout {
+        &self.layout
     }
 
     /// Describes all current topics, including internal ones, sorted by name.
@@ -113,7 +113,7 @@ impl ReadOnlyBroker {
     ///
     /// The error from reading a topic's settings.
     pub fn topics(&self) -> Result<Vec<TopicDescription>> {
-        self.place.describe_all()
+        self.layout.describe_all()
     }
 
     /// Returns the names of all current topics, including topics whose settings cannot be read.
@@ -122,7 +122,7 @@ impl ReadOnlyBroker {
     ///
     /// An error of the operating system.
     pub fn topic_names(&self) -> Result<Vec<String>> {
-        self.place.names()
+        self.layout.names()
     }
 
     /// Describes one topic.
@@ -131,7 +131,7 @@ impl ReadOnlyBroker {
     ///
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or the error from reading the topic's settings.
     pub fn topic(&self, name: &str) -> Result<TopicDescription> {
-        self.place.describe(name)
+        self.layout.describe(name)
     }
 
     /// Returns a partition for reading by offset. Keep the result, because each call opens the files again.
@@ -146,7 +146,7 @@ impl ReadOnlyBroker {
     ///
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or an error of the operating system.
     pub fn partition(&self, partition: &TopicPartition) -> Result<Arc<Partition>> {
-        self.place.open_read_only(partition)
+        self.layout.open_read_only(partition)
     }
 
     /// Lists all stored groups, sorted by id. Share groups are included, with the `protocol_type` `share`.
@@ -184,7 +184,7 @@ impl ReadOnlyBroker {
     ///   could be missing from the list in that case.
     /// - An error of the operating system.
     pub fn groups(&self) -> Result<Vec<GroupListing>> {
-        Ok(RecordedGroups::read_all(&self.place)?.list())
+        Ok(GroupsSnapshot::read_all(&self.layout)?.list())
     }
 
     /// Describes the stored state of a group: its members, committed offsets, and lag in offsets. The result implements
@@ -203,7 +203,7 @@ impl ReadOnlyBroker {
     ///   with them are corrupt.
     /// - An error of the operating system.
     pub fn group(&self, group: &str) -> Result<GroupDescription> {
-        RecordedGroups::read_one(&self.place, group)?.describe(group)
+        GroupsSnapshot::read_one(&self.layout, group)?.describe(group)
     }
 
     /// Describes all groups except share groups, like [`group`](ReadOnlyBroker::group). The stored state is read only once.
@@ -212,7 +212,7 @@ impl ReadOnlyBroker {
     ///
     /// The same as [`groups`](ReadOnlyBroker::groups).
     pub fn describe_groups(&self) -> Result<Vec<GroupDescription>> {
-        Ok(RecordedGroups::read_all(&self.place)?.describe_all())
+        Ok(GroupsSnapshot::read_all(&self.layout)?.describe_all())
     }
 
     /// Describes all share groups, like [`share_group`](ReadOnlyBroker::share_group). The stored state is read only once.
@@ -221,8 +221,8 @@ impl ReadOnlyBroker {
     ///
     /// The errors of [`share_group`](ReadOnlyBroker::share_group), if the state of any group is corrupt.
     pub fn describe_share_groups(&self) -> Result<Vec<ShareGroupDescription>> {
-        let overdue = recorded_overdue(&self.place)?;
-        Ok(describe_all_recorded(&self.place)?.into_iter().map(|group| with_overdue(group, &overdue)).collect())
+        let overdue = read_overdue_counts(&self.layout)?;
+        Ok(describe_all_stored_groups(&self.layout)?.into_iter().map(|group| with_overdue(group, &overdue)).collect())
     }
 
     /// Returns the offsets that [`Broker::reset_group_offsets`](crate::Broker::reset_group_offsets) would set, based on the
@@ -244,8 +244,8 @@ impl ReadOnlyBroker {
         };
         let plan = |name: &TopicPartition| {
             let offset = known.iter().find(|offset| offset.partition == *name);
-            let present = offset.and_then(|offset| Some(offset.committed.as_ref()?.offset()));
-            Ok((name.clone(), to.resolve(&*self.partition(name)?, present, self.place.clock.now())?))
+            let current = offset.and_then(|offset| Some(offset.committed.as_ref()?.offset()));
+            Ok((name.clone(), to.resolve(&*self.partition(name)?, current, self.layout.clock.now())?))
         };
         partitions.iter().map(plan).collect()
     }
@@ -268,7 +268,7 @@ impl ReadOnlyBroker {
     /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord), with partition and offset, if the group's stored state is corrupt.
     /// - An error of the operating system.
     pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
-        let overdue = recorded_overdue(&self.place)?;
-        Ok(with_overdue(describe_recorded(&self.place, group)?, &overdue))
+        let overdue = read_overdue_counts(&self.layout)?;
+        Ok(with_overdue(describe_stored_group(&self.layout, group)?, &overdue))
     }
 }

@@ -14,7 +14,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, Mutex};
-use crate::topic::{InternalTopic, Partition, Replay, SCHEMAS_TOPIC, TopicPlace, replay};
+use crate::topic::{DirectoryLayout, InternalTopic, Partition, Replay, SCHEMAS_TOPIC, replay};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// The segment size of the schemas topic in bytes. It is small because the topic holds little data.
@@ -61,13 +61,17 @@ impl ReadOnlyBroker {
     /// # }
     /// ```
     pub fn schemas(&self) -> Arc<dyn Schemas> {
-        Arc::new(ReadOnlySchemas { place: self.place().clone(), partition: Mutex::default(), known: Mutex::default() })
+        Arc::new(ReadOnlySchemas {
+            layout: self.layout().clone(),
+            partition: Mutex::default(),
+            cache: Mutex::default(),
+        })
     }
 }
 
 /// An in-memory cache of the schemas topic.
 #[derive(Debug, Default)]
-pub(super) struct KnownSchemas {
+pub(super) struct SchemaCache {
     next_offset: Offset,
     by_id: HashMap<Vec<u8>, Arc<str>>,
     /// All schemas, oldest first.
@@ -76,9 +80,9 @@ pub(super) struct KnownSchemas {
     end: Offset,
 }
 
-impl KnownSchemas {
+impl SchemaCache {
     /// Loads the schemas that were appended since the previous call.
-    fn read_on(&mut self, partition: &Partition) -> Result<()> {
+    fn catch_up(&mut self, partition: &Partition) -> Result<()> {
         let mut next_offset = self.next_offset;
         let result = replay(partition, &mut next_offset, self);
         self.next_offset = next_offset;
@@ -109,7 +113,7 @@ impl KnownSchemas {
     }
 }
 
-impl Replay for KnownSchemas {
+impl Replay for SchemaCache {
     fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
         if let (Some(id), Some(schema)) = (record.key(), record.value()) {
             self.insert(id, &String::from_utf8_lossy(schema));
@@ -122,7 +126,7 @@ fn partition_name() -> TopicPartition {
     TopicPartition::new(SCHEMAS_TOPIC, 0)
 }
 
-fn if_there<T>(found: Result<T>) -> Result<Option<T>> {
+fn none_if_unknown<T>(found: Result<T>) -> Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
@@ -133,11 +137,11 @@ fn if_there<T>(found: Result<T>) -> Result<Option<T>> {
 /// The schemas of the directory that the broker has open.
 impl Schemas for Engine {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
-        let mut known = self.schemas.lock();
+        let mut cache = self.schemas.lock();
         if let Some(topic) = self.schemas_topic().existing()? {
-            known.read_on(topic.partition(0)?)?;
+            cache.catch_up(topic.partition(0)?)?;
         }
-        Ok(known.by_id.get(id).cloned())
+        Ok(cache.by_id.get(id).cloned())
     }
 
     fn add(&self, id: &[u8], schema: &str, allow: &Allow<'_>) -> std::result::Result<(), SerializerError> {
@@ -146,19 +150,19 @@ impl Schemas for Engine {
         let end = {
             // Hold the lock from the compatibility check to the append, so that two conflicting schemas cannot both
             // pass.
-            let mut known = self.schemas.lock();
-            known.read_on(&partition)?;
-            match known.by_id.get(id) {
-                Some(there) if **there == *schema => {}
-                Some(there) => {
-                    return Err(format!("the schema's id is already used by a different schema: {there}").into());
+            let mut cache = self.schemas.lock();
+            cache.catch_up(&partition)?;
+            match cache.by_id.get(id) {
+                Some(existing) if **existing == *schema => {}
+                Some(existing) => {
+                    return Err(format!("the schema's id is already used by a different schema: {existing}").into());
                 }
                 None => {
-                    allow(&known.in_order)?;
-                    known.append(&partition, self.clock.now(), id, schema)?;
+                    allow(&cache.in_order)?;
+                    cache.append(&partition, self.clock.now(), id, schema)?;
                 }
             }
-            known.end
+            cache.end
         };
         // Sync even if another thread appended the schema. The lock is released first, because waking may run the
         // waiters' tasks.
@@ -177,23 +181,23 @@ impl Engine {
 /// The schemas of a directory that is open read-only.
 #[derive(Debug)]
 struct ReadOnlySchemas {
-    place: TopicPlace,
+    layout: DirectoryLayout,
     /// The partition of the schemas topic, or `None` until that topic exists.
     partition: Mutex<Option<Arc<Partition>>>,
-    known: Mutex<KnownSchemas>,
+    cache: Mutex<SchemaCache>,
 }
 
 impl Schemas for ReadOnlySchemas {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
         let mut partition = self.partition.lock();
         if partition.is_none() {
-            *partition = if_there(self.place.open_read_only(&partition_name()))?;
+            *partition = none_if_unknown(self.layout.open_read_only(&partition_name()))?;
         }
-        let mut known = self.known.lock();
+        let mut cache = self.cache.lock();
         if let Some(partition) = &*partition {
-            known.read_on(partition)?;
+            cache.catch_up(partition)?;
         }
-        Ok(known.by_id.get(id).cloned())
+        Ok(cache.by_id.get(id).cloned())
     }
 
     fn add(&self, _: &[u8], _: &str, _: &Allow<'_>) -> std::result::Result<(), SerializerError> {

@@ -39,7 +39,7 @@ impl Finding {
         Finding { severity, partition: None, file: file.into(), file_pos: None, offset: None, what: what.into() }
     }
 
-    pub(super) fn at(mut self, file_pos: Option<u64>, offset: Option<Offset>) -> Self {
+    pub(super) fn with_location(mut self, file_pos: Option<u64>, offset: Option<Offset>) -> Self {
         self.file_pos = file_pos;
         self.offset = offset;
         self

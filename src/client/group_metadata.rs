@@ -21,26 +21,26 @@ pub struct ConsumerGroupMetadata {
     pub member_id: Option<String>,
     /// `group.instance.id`.
     pub group_instance_id: Option<String>,
-    pub(crate) of_cluster: ClusterMember,
+    pub(crate) cluster_metadata: ClusterGroupMetadata,
 }
 
 /// librdkafka's own copy of the group metadata, which its transactional API requires. It is immutable, and is ignored
 /// when comparing and hashing.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClusterMember(pub(crate) Option<Arc<dyn Any + Send + Sync>>);
+pub(crate) struct ClusterGroupMetadata(pub(crate) Option<Arc<dyn Any + Send + Sync>>);
 
-impl PartialEq for ClusterMember {
+impl PartialEq for ClusterGroupMetadata {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for ClusterMember {}
+impl Eq for ClusterGroupMetadata {}
 
-impl Hash for ClusterMember {
+impl Hash for ClusterGroupMetadata {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-impl UnwindSafe for ClusterMember {}
+impl UnwindSafe for ClusterGroupMetadata {}
 
-impl RefUnwindSafe for ClusterMember {}
+impl RefUnwindSafe for ClusterGroupMetadata {}

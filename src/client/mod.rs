@@ -19,7 +19,7 @@ mod topic_pattern;
 
 pub use assignor::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
 pub use consumer_interceptor::ConsumerInterceptor;
-pub(crate) use group_metadata::ClusterMember;
+pub(crate) use group_metadata::ClusterGroupMetadata;
 pub use group_metadata::ConsumerGroupMetadata;
 pub use interceptor::ProducerInterceptor;
 pub(crate) use interceptor::call_interceptor;

@@ -53,18 +53,18 @@ impl OffsetAndMetadata {
 
     /// Drops the topic id. Used when a group's offsets are set by an administrator, who may take them from another data
     /// directory.
-    pub(crate) fn found_anywhere(self) -> Self {
+    pub(crate) fn without_origin(self) -> Self {
         OffsetAndMetadata { origin: None, ..self }
     }
 
     /// Records the partition and topic id that the offset was obtained from.
-    pub(crate) fn found_in(mut self, partition: &TopicPartition, topic_id: Uuid) -> Self {
+    pub(crate) fn with_origin(mut self, partition: &TopicPartition, topic_id: Uuid) -> Self {
         self.origin = Some((partition.clone(), topic_id));
         self
     }
 
     /// Returns whether the topic id that the offset was obtained from is known.
-    pub(crate) fn is_found(&self) -> bool {
+    pub(crate) fn has_origin(&self) -> bool {
         self.origin.is_some()
     }
 
@@ -131,7 +131,7 @@ mod tests {
     fn origin_topic_id_is_checked_but_not_compared() {
         let (old, new) = (Uuid::from_u128(1), Uuid::from_u128(2));
         let partition = TopicPartition::new("t", 0);
-        let found = OffsetAndMetadata::new(7).found_in(&partition, old);
+        let found = OffsetAndMetadata::new(7).with_origin(&partition, old);
         assert_eq!(found, 7.into());
         let is_of = |offset: &OffsetAndMetadata, id| offset.check_topic(&partition, id).is_ok();
         assert!(is_of(&found, old) && !is_of(&found, new) && is_of(&OffsetAndMetadata::new(7), new));

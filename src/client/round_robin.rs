@@ -31,11 +31,11 @@ impl RoundRobinPartitioner {
 
     fn next(&self, topic: &str) -> u32 {
         // `Relaxed` is enough, because the counter does not guard any other data.
-        let step = |count: &AtomicU32| count.fetch_add(1, Ordering::Relaxed);
+        let increment = |count: &AtomicU32| count.fetch_add(1, Ordering::Relaxed);
         if let Some(count) = self.counts.read().get(topic) {
-            return step(count);
+            return increment(count);
         }
-        step(self.counts.write().entry(topic.into()).or_default())
+        increment(self.counts.write().entry(topic.into()).or_default())
     }
 }
 

@@ -33,11 +33,11 @@ pub use consumer::group_protocol::GroupProtocol;
 pub use consumer::isolation_level::IsolationLevel;
 pub use consumer::settings::ConsumerConfig;
 pub use keys::client::UnknownKey;
-pub(crate) use keys::edit_distance::mistakes;
+pub(crate) use keys::edit_distance::typo_distance;
 pub use producer::acks::Acks;
 pub use producer::settings::ProducerConfig;
 #[cfg(test)]
-pub(crate) use producer::tests::logged;
+pub(crate) use producer::tests::capture_log;
 #[cfg(feature = "server")]
 pub use server::{ClientAuth, ServerConfig};
 pub use share::modes::{AcknowledgementMode, AcquireMode, ShareOrder, ShareTopicOrder};

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::keys::{
-    self, I32_MAX, SettingKey, SettingValue, accepts, invalid, is_count, is_int_millis, is_some_millis, satisfies,
-    settings,
+    self, I32_MAX, SettingKey, SettingValue, accepts, invalid, is_count, is_int_millis, is_positive_int_millis,
+    satisfies, settings,
 };
 use super::topic::config::in_whole_millis;
 use super::topic::settings::TopicConfig;
@@ -74,14 +74,14 @@ settings! {
 
         /// `group.share.session.timeout.ms`: how long a remote member of a share group may send no heartbeat before it
         /// is removed and its records are released. A group can override it. Default 45000, range 1 to 2147483647.
-        "group.share.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "group.share.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_share_session_timeout: Duration = Duration::from_secs(45);
         fn group_share_session_timeout(time: Duration) = in_whole_millis(time), get_group_share_session_timeout;
 
         /// `group.share.heartbeat.interval.ms`: the time between two heartbeats of a remote member of a share group. It
         /// determines how soon the member learns of new partitions or a restart. A group can override it. Default 5000,
         /// at least 1 and less than the session timeout.
-        "group.share.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "group.share.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_share_heartbeat_interval: Duration = Duration::from_secs(5);
         fn group_share_heartbeat_interval(time: Duration) = in_whole_millis(time), get_group_share_heartbeat_interval;
 
@@ -119,13 +119,13 @@ settings! {
 
         /// `socket.transfer.timeout.ms` (not a Kafka key): how long a client may take to send the rest of a request, or
         /// to read a response, before its connection is closed. Default 60000, range 1 to 2147483647.
-        "socket.transfer.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "socket.transfer.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         socket_transfer_timeout: Duration = Duration::from_secs(60);
         fn socket_transfer_timeout(time: Duration) = in_whole_millis(time), get_socket_transfer_timeout;
 
         /// `connections.max.idle.ms`: how long a connection without requests stays open. Default 600000 (10 minutes), range 1
         /// to 2147483647.
-        "connections.max.idle.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "connections.max.idle.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         connections_max_idle: Duration = Duration::from_secs(600);
         fn connections_max_idle(time: Duration) = in_whole_millis(time), get_connections_max_idle;
 
@@ -137,7 +137,7 @@ settings! {
 
         /// `authentication.timeout.ms` (not a Kafka key): how long a new connection may take for TLS and SASL together. Default
         /// 10000, range 1 to 2147483647.
-        "authentication.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "authentication.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         authentication_timeout: Duration = Duration::from_secs(10);
         fn authentication_timeout(time: Duration) = in_whole_millis(time), get_authentication_timeout;
 
@@ -218,10 +218,10 @@ impl ServerConfig {
     ///
     /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) for an invalid value, conflicting values, or an unknown key.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
-        let (mut config, mut of_topics) = (ServerConfig::new(), Vec::new());
-        for (name, text) in keys::as_typed(properties) {
-            if let Some(name) = name.strip_prefix(OF_TOPICS) {
-                of_topics.push((name, text));
+        let (mut config, mut topic_properties) = (ServerConfig::new(), Vec::new());
+        for (name, text) in keys::normalize_properties(properties) {
+            if let Some(name) = name.strip_prefix(TOPIC_PREFIX) {
+                topic_properties.push((name, text));
             } else if !keys::read_one(SERVER_KEYS, &mut config, name, text)? {
                 let near = keys::nearest(SERVER_KEYS.iter().map(|key| (key.name, key.typo_hint)), name);
                 return Err(invalid(
@@ -231,7 +231,7 @@ impl ServerConfig {
                 ));
             }
         }
-        config.topic_defaults = TopicConfig::from_properties(of_topics)?;
+        config.topic_defaults = TopicConfig::from_properties(topic_properties)?;
         config.check()?;
         Ok(config)
     }
@@ -241,7 +241,7 @@ impl ServerConfig {
     /// so that an unsupported one is rejected instead of being ignored.
     pub fn is_key(name: &str) -> bool {
         [
-            OF_TOPICS,
+            TOPIC_PREFIX,
             "acl.",
             "advertised.",
             "credentials.",
@@ -254,7 +254,7 @@ impl ServerConfig {
             "super.users",
         ]
         .iter()
-        .any(|begin| name.starts_with(begin))
+        .any(|prefix| name.starts_with(prefix))
             || SERVER_KEYS.iter().any(|key| key.name == name)
     }
 
@@ -337,7 +337,7 @@ impl Default for ServerConfig {
 }
 
 /// The prefix of topic defaults in server properties.
-const OF_TOPICS: &str = "topic.";
+const TOPIC_PREFIX: &str = "topic.";
 
 /// Whether clients present a TLS certificate (`ssl.client.auth`). The certificate's common name is the client's
 /// principal, unless the client also authenticates with SASL.

@@ -34,24 +34,24 @@ const FOOT: &str = "
 ";
 
 /// Extra information that the page shows for a key, beyond its row in the key table.
-enum Note {
+enum KeyNote {
     /// The effective default of a key that is not set by default.
     Default(String),
     Remark(&'static str),
 }
 
-const NO_EFFECT: Note = Note::Remark("*no effect*");
+const NO_EFFECT: KeyNote = KeyNote::Remark("*no effect*");
 
 fn page() -> String {
     let mut page = INTRODUCTION.to_owned();
-    let text = |text: &str| Note::Default(text.to_owned());
-    let millis = |time: Duration| Note::Default(format!("`{}`", time.as_millis()));
+    let text = |text: &str| KeyNote::Default(text.to_owned());
+    let millis = |time: Duration| KeyNote::Default(format!("`{}`", time.as_millis()));
 
     let notes = [("compression.lz4.level", NO_EFFECT), ("errors.deadletterqueue.group.enable", NO_EFFECT)];
-    add(&mut page, "Topics", "[`TopicConfig`]", TOPIC_KEYS, &TopicConfig::new(), &notes);
+    add_section(&mut page, "Topics", "[`TopicConfig`]", TOPIC_KEYS, &TopicConfig::new(), &notes);
 
     let notes = [("group.consumer.regex.refresh.interval.ms", NO_EFFECT), ("offsets.commit.timeout.ms", NO_EFFECT)];
-    add(&mut page, "Brokers", "[`BrokerConfig`]", BROKER_KEYS, &BrokerConfig::new(), &notes);
+    add_section(&mut page, "Brokers", "[`BrokerConfig`]", BROKER_KEYS, &BrokerConfig::new(), &notes);
 
     let producer = ProducerConfig::new();
     let notes = [
@@ -59,7 +59,7 @@ fn page() -> String {
         ("delivery.timeout.ms", millis(producer.get_delivery_timeout())),
         ("transaction.timeout.ms", millis(producer.get_transaction_timeout())),
         ("client.id", text("generated")),
-        ("transaction.two.phase.commit.enable", Note::Remark("true is rejected with a `transactional.id`")),
+        ("transaction.two.phase.commit.enable", KeyNote::Remark("true is rejected with a `transactional.id`")),
         ("compression.lz4.level", NO_EFFECT),
         ("max.in.flight.requests.per.connection", NO_EFFECT),
         ("partitioner.availability.timeout.ms", NO_EFFECT),
@@ -68,7 +68,7 @@ fn page() -> String {
         ("metadata.max.idle.ms", NO_EFFECT),
         ("client.rack", NO_EFFECT),
     ];
-    add(&mut page, "Producers", "[`ProducerConfig`]", PRODUCER_KEYS, &producer, &notes);
+    add_section(&mut page, "Producers", "[`ProducerConfig`]", PRODUCER_KEYS, &producer, &notes);
 
     let consumer = ConsumerConfig::new();
     let notes = [
@@ -81,27 +81,34 @@ fn page() -> String {
         ("allow.auto.create.topics", NO_EFFECT),
         ("request.timeout.ms", NO_EFFECT),
         ("metadata.max.age.ms", NO_EFFECT),
-        ("share.acknowledgement.mode", Note::Remark("rejected here, use a share consumer")),
-        ("share.acquire.mode", Note::Remark("rejected here, use a share consumer")),
+        ("share.acknowledgement.mode", KeyNote::Remark("rejected here, use a share consumer")),
+        ("share.acquire.mode", KeyNote::Remark("rejected here, use a share consumer")),
     ];
-    add(&mut page, "Consumers", "[`ConsumerConfig`]", CONSUMER_KEYS, &consumer, &notes);
+    add_section(&mut page, "Consumers", "[`ConsumerConfig`]", CONSUMER_KEYS, &consumer, &notes);
 
     let notes = [
-        ("max.poll.interval.ms", Note::Remark("the time limit of a `Delivery`, and so of a queue's jobs")),
-        ("share.record.lock.duration.ms", Note::Remark("the time limit of the records of a `poll`")),
+        ("max.poll.interval.ms", KeyNote::Remark("the time limit of a `Delivery`, and so of a queue's jobs")),
+        ("share.record.lock.duration.ms", KeyNote::Remark("the time limit of the records of a `poll`")),
         ("errors.deadletterqueue.topic.name", text("`dlq.<group.id>`")),
     ];
     let (title, config) = ("Share consumers and queues", "[`ShareConsumerConfig`]");
-    add(&mut page, title, config, SHARE_CONSUMER_KEYS, &ShareConsumerConfig::new(), &notes);
+    add_section(&mut page, title, config, SHARE_CONSUMER_KEYS, &ShareConsumerConfig::new(), &notes);
 
     let notes = [("num.network.threads", text("one per core, at most 8"))];
     // This is not a link, because the link would be broken without the feature.
     let config = "`server::ServerConfig`, with the feature `server`";
-    add(&mut page, "Servers", config, SERVER_KEYS, &ServerConfig::new(), &notes);
+    add_section(&mut page, "Servers", config, SERVER_KEYS, &ServerConfig::new(), &notes);
     page + FOOT
 }
 
-fn add<C>(page: &mut String, title: &str, config: &str, keys: &[SettingKey<C>], defaults: &C, notes: &[(&str, Note)]) {
+fn add_section<C>(
+    page: &mut String,
+    title: &str,
+    config: &str,
+    keys: &[SettingKey<C>],
+    defaults: &C,
+    notes: &[(&str, KeyNote)],
+) {
     for (name, _) in notes {
         assert!(keys.iter().any(|key| key.name == *name), "{title}: there is no key {name}");
     }
@@ -110,10 +117,10 @@ fn add<C>(page: &mut String, title: &str, config: &str, keys: &[SettingKey<C>], 
         let note = notes.iter().find(|(key, _)| key == name).map(|(_, note)| note);
         let default = match (get(defaults).filter(|default| !default.is_empty()), note) {
             (Some(default), _) => format!("`{default}`"),
-            (None, Some(Note::Default(default))) => default.clone(),
+            (None, Some(KeyNote::Default(default))) => default.clone(),
             (None, _) => "not set".to_owned(),
         };
-        let remark = if let Some(Note::Remark(remark)) = note { format!("; {remark}") } else { String::new() };
+        let remark = if let Some(KeyNote::Remark(remark)) = note { format!("; {remark}") } else { String::new() };
         let row = format!("| `{name}` | {default} | {}{remark} |", range.replace('|', "\\|"));
         writeln!(page, "{}", row.replace(&i64::MAX.to_string(), "max").replace("`max`", "max")).unwrap();
     }

@@ -35,12 +35,12 @@ use crate::error::{Error, ErrorKind, Result};
 #[derive(Debug, Default)]
 pub struct AsyncCommitter {
     /// The newest commit, and the consumer's state when it was sent. Older commits no longer matter.
-    newest: Option<(CommitAck, Moment)>,
+    newest: Option<(CommitAck, CommitToken)>,
 }
 
 /// The group generation and the total number of commits that the consumer has sent. A retry is safe only if neither has
 /// changed.
-type Moment = (Option<i32>, u64);
+type CommitToken = (Option<i32>, u64);
 
 impl AsyncCommitter {
     /// Creates a committer.
@@ -56,7 +56,7 @@ impl AsyncCommitter {
     pub fn commit(&mut self, consumer: &mut Consumer) -> Result<()> {
         let failed = self.failure();
         self.newest = Some((consumer.commit_async(), consumer.commit_token()));
-        failed.filter(|error| !is_passing(error)).map_or(Ok(()), Err)
+        failed.filter(|error| !is_transient(error)).map_or(Ok(()), Err)
     }
 
     /// Retries the newest commit if it failed with a transient error. Use this in loops that do not commit on every
@@ -69,11 +69,11 @@ impl AsyncCommitter {
     /// The error of the newest commit, if it failed permanently.
     pub fn check(&mut self, consumer: &mut Consumer) -> Result<()> {
         let Some(error) = self.failure() else { return Ok(()) };
-        let Some((failed, made)) = self.newest.take() else { return Ok(()) };
-        if !is_passing(&error) {
+        let Some((failed, token)) = self.newest.take() else { return Ok(()) };
+        if !is_transient(&error) {
             return Err(error);
         }
-        if made == consumer.commit_token() {
+        if token == consumer.commit_token() {
             self.newest = Some((consumer.commit_async_offsets(failed.offsets()), consumer.commit_token()));
         }
         Ok(())
@@ -94,6 +94,6 @@ impl AsyncCommitter {
     }
 }
 
-fn is_passing(error: &Error) -> bool {
+fn is_transient(error: &Error) -> bool {
     *error.kind() == ErrorKind::RetriableCommitFailed
 }

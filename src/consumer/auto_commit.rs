@@ -27,7 +27,7 @@ impl AutoCommit {
     }
 
     /// Records that a position has changed.
-    pub(super) fn note_moved(&mut self) {
+    pub(super) fn mark_moved(&mut self) {
         self.has_moved = true;
     }
 
@@ -37,7 +37,7 @@ impl AutoCommit {
     }
 
     /// Records the result of committing all positions. After a failure, they still count as changed.
-    pub(super) fn note_committed(&mut self, has_failed: bool) {
+    pub(super) fn on_commit_result(&mut self, has_failed: bool) {
         self.has_moved = has_failed;
     }
 

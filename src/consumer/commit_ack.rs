@@ -7,15 +7,15 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::consumer::Consumer;
-use super::group_errors::for_closed;
-use super::notify::Tells;
+use super::group_errors::make_permanent;
+use super::notify::NotifyApplication;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
 #[cfg(feature = "kafka")]
-use crate::wait::Outcome;
+use crate::wait::OneShot;
 use crate::wait::{Completion, CompletionFuture, Waiter};
 
 /// The acknowledgement of an offset commit. You can [`wait`](CommitAck::wait) for it, `await` it, [check
@@ -24,54 +24,58 @@ use crate::wait::{Completion, CompletionFuture, Waiter};
 /// A failure is logged unless you wait for the acknowledgement, await it or attach a callback.
 #[derive(Debug)]
 pub struct CommitAck {
-    commit: CompletionFuture<Arc<Commit>>,
+    commit: CompletionFuture<Arc<AsyncCommit>>,
 }
 
 /// An asynchronous commit, shared between the consumer and its [`CommitAck`].
-pub(super) struct Commit {
+pub(super) struct AsyncCommit {
     offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
-    sent: Result<Underway>,
+    sent: Result<InFlightCommit>,
     /// The error for offsets of deleted topics, which are not in `offsets`. It is reported once the others are durable.
     left_out: Option<Error>,
-    told: Mutex<Told>,
+    report_state: Mutex<ReportState>,
     /// Whether the consumer that sent the commit is closing or closed.
     is_closing: Arc<AtomicBool>,
 }
 
 /// The operation that completes a commit after it was sent.
 #[derive(Debug)]
-pub(super) enum Underway {
+pub(super) enum InFlightCommit {
     /// There was nothing to commit.
     Nothing,
     /// The write to the offsets topic becoming durable.
     Local(PendingWrite),
     /// The cluster's response.
     #[cfg(feature = "kafka")]
-    Cluster(Arc<Outcome<Result<()>>>),
+    Cluster(Arc<OneShot<Result<()>>>),
 }
 
-impl From<Option<PendingWrite>> for Underway {
-    fn from(recorded: Option<PendingWrite>) -> Self {
-        recorded.map_or(Underway::Nothing, Underway::Local)
+impl From<Option<PendingWrite>> for InFlightCommit {
+    fn from(write: Option<PendingWrite>) -> Self {
+        write.map_or(InFlightCommit::Nothing, InFlightCommit::Local)
     }
 }
 
-impl Underway {
+impl InFlightCommit {
     fn try_get(&self) -> Option<Result<()>> {
         match self {
-            Underway::Nothing => Some(Ok(())),
-            Underway::Local(recorded) => recorded.try_get(),
+            InFlightCommit::Nothing => Some(Ok(())),
+            InFlightCommit::Local(write) => write.try_get(),
             #[cfg(feature = "kafka")]
-            Underway::Cluster(outcome) => outcome.try_get().map(|outcome| outcome.map_err(retriable_commit_failed)),
+            InFlightCommit::Cluster(outcome) => {
+                outcome.try_get().map(|outcome| outcome.map_err(retriable_commit_failed))
+            }
         }
     }
 
     fn wait(&self) -> Result<()> {
         match self {
-            Underway::Nothing => Ok(()),
-            Underway::Local(recorded) => recorded.wait(),
+            InFlightCommit::Nothing => Ok(()),
+            InFlightCommit::Local(write) => write.wait(),
             #[cfg(feature = "kafka")]
-            Underway::Cluster(outcome) => outcome.wait_until(None).unwrap_or(Ok(())).map_err(retriable_commit_failed),
+            InFlightCommit::Cluster(outcome) => {
+                outcome.wait_until(None).unwrap_or(Ok(())).map_err(retriable_commit_failed)
+            }
         }
     }
 }
@@ -86,40 +90,46 @@ type Callback = Box<dyn FnOnce(&mut Consumer, &[(TopicPartition, OffsetAndMetada
 
 /// Whether and how a commit's result is reported to the application.
 #[derive(Default)]
-enum Told {
+enum ReportState {
     /// The result has not been reported, and there is no callback.
     #[default]
-    Nobody,
+    Unreported,
     /// This callback receives the result during a later call of the consumer.
     Callback(Callback),
     /// The result has been reported.
-    Somebody,
+    Reported,
 }
 
-impl fmt::Debug for Commit {
+impl fmt::Debug for AsyncCommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Commit").field("offsets", &self.offsets).field("sent", &self.sent).finish_non_exhaustive()
     }
 }
 
-impl Commit {
+impl AsyncCommit {
     #[cfg(any(test, feature = "kafka"))]
     pub(super) fn new(
         offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
-        sent: Result<Underway>,
+        sent: Result<InFlightCommit>,
         is_closing: &Arc<AtomicBool>,
     ) -> Arc<Self> {
-        Commit::partial(offsets, sent, None, is_closing)
+        AsyncCommit::partial(offsets, sent, None, is_closing)
     }
 
     /// Creates a commit that fails with `left_out`, if there is such an error, after `offsets` are committed.
     pub(super) fn partial(
         offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
-        sent: Result<Underway>,
+        sent: Result<InFlightCommit>,
         left_out: Option<Error>,
         is_closing: &Arc<AtomicBool>,
     ) -> Arc<Self> {
-        Arc::new(Commit { offsets, sent, left_out, told: Mutex::default(), is_closing: Arc::clone(is_closing) })
+        Arc::new(AsyncCommit {
+            offsets,
+            sent,
+            left_out,
+            report_state: Mutex::default(),
+            is_closing: Arc::clone(is_closing),
+        })
     }
 
     pub(super) fn offsets(&self) -> &[(TopicPartition, OffsetAndMetadata)] {
@@ -127,89 +137,89 @@ impl Commit {
     }
 
     /// Returns `error` as the application should see it now. It becomes permanent once the consumer is closing.
-    fn refusal(&self, error: &Error) -> Error {
-        if self.is_closing.load(Ordering::Acquire) { for_closed(error) } else { error.clone() }
+    fn current_error(&self, error: &Error) -> Error {
+        if self.is_closing.load(Ordering::Acquire) { make_permanent(error) } else { error.clone() }
     }
 
     /// Blocks until the commit has succeeded or failed.
     pub(super) fn wait(&self) -> Result<()> {
-        self.sent.as_ref().map_err(|error| self.refusal(error))?.wait()?;
+        self.sent.as_ref().map_err(|error| self.current_error(error))?.wait()?;
         self.check_complete()
     }
 
     fn check_complete(&self) -> Result<()> {
-        self.left_out.as_ref().map_or(Ok(()), |error| Err(self.refusal(error)))
+        self.left_out.as_ref().map_or(Ok(()), |error| Err(self.current_error(error)))
     }
 
-    /// Returns whether some [offsets](Commit::offsets) are durable although others were left out.
+    /// Returns whether some [offsets](AsyncCommit::offsets) are durable although others were left out.
     pub(super) fn is_partly_committed(&self) -> bool {
-        let is_durable = || self.sent.as_ref().is_ok_and(|underway| matches!(underway.try_get(), Some(Ok(()))));
+        let is_durable = || self.sent.as_ref().is_ok_and(|in_flight| matches!(in_flight.try_get(), Some(Ok(()))));
         self.left_out.is_some() && !self.offsets.is_empty() && is_durable()
     }
 
     /// Reports `outcome` to the commit's callback, or logs a failure if there is none. Must run on the consumer's
     /// thread. A panic in the callback is logged. Returns `false`, without reporting, if there is no callback but a
     /// `CommitAck` still exists that could attach one.
-    pub(super) fn tell(self: &Arc<Self>, consumer: &mut impl Tells, outcome: &Result<()>) -> bool {
+    pub(super) fn report(self: &Arc<Self>, consumer: &mut impl NotifyApplication, outcome: &Result<()>) -> bool {
         let is_held = Arc::strong_count(self) > 1; // read first: a dropped ack can no longer add a callback
-        let callback = match &mut *self.told.lock() {
-            Told::Nobody if is_held => return false,
-            told => std::mem::replace(told, Told::Somebody),
+        let callback = match &mut *self.report_state.lock() {
+            ReportState::Unreported if is_held => return false,
+            report_state => std::mem::replace(report_state, ReportState::Reported),
         };
         match (callback, outcome) {
-            (Told::Callback(callback), outcome) => {
-                let called = consumer.lend(|consumer| callback(consumer, &self.offsets, outcome.clone()));
+            (ReportState::Callback(callback), outcome) => {
+                let called = consumer.with_consumer(|consumer| callback(consumer, &self.offsets, outcome.clone()));
                 called.unwrap_or_else(|_| tracing::error!("a commit callback panicked"));
             }
-            (Told::Nobody, Err(error)) => tracing::warn!("a commit failed: {error}"),
+            (ReportState::Unreported, Err(error)) => tracing::warn!("a commit failed: {error}"),
             _ => {}
         }
         true
     }
 
-    fn note_told(&self) {
-        let mut told = self.told.lock();
-        if matches!(*told, Told::Nobody) {
-            *told = Told::Somebody;
+    fn mark_reported(&self) {
+        let mut report_state = self.report_state.lock();
+        if matches!(*report_state, ReportState::Unreported) {
+            *report_state = ReportState::Reported;
         }
     }
 }
 
-impl Completion for Commit {
+impl Completion for AsyncCommit {
     type Output = Result<()>;
 
     fn try_get(&self) -> Option<Result<()>> {
         match &self.sent {
-            Ok(underway) => Some(underway.try_get()?.and_then(|()| self.check_complete())),
-            Err(error) => Some(Err(self.refusal(error))),
+            Ok(in_flight) => Some(in_flight.try_get()?.and_then(|()| self.check_complete())),
+            Err(error) => Some(Err(self.current_error(error))),
         }
     }
 
     fn register(&self, waiter: &Arc<Waiter>) {
         match &self.sent {
-            Ok(Underway::Nothing) | Err(_) => {}
-            Ok(Underway::Local(write)) => write.register(waiter),
+            Ok(InFlightCommit::Nothing) | Err(_) => {}
+            Ok(InFlightCommit::Local(write)) => write.register(waiter),
             #[cfg(feature = "kafka")]
-            Ok(Underway::Cluster(response)) => response.register(waiter),
+            Ok(InFlightCommit::Cluster(response)) => response.register(waiter),
         }
     }
 
     fn unregister(&self, waiter: &Arc<Waiter>) {
         match &self.sent {
-            Ok(Underway::Nothing) | Err(_) => {}
-            Ok(Underway::Local(write)) => write.unregister(waiter),
+            Ok(InFlightCommit::Nothing) | Err(_) => {}
+            Ok(InFlightCommit::Local(write)) => write.unregister(waiter),
             #[cfg(feature = "kafka")]
-            Ok(Underway::Cluster(response)) => response.unregister(waiter),
+            Ok(InFlightCommit::Cluster(response)) => response.unregister(waiter),
         }
     }
 }
 
 impl CommitAck {
-    pub(super) fn new(commit: Arc<Commit>) -> Self {
+    pub(super) fn new(commit: Arc<AsyncCommit>) -> Self {
         CommitAck { commit: CompletionFuture::new(commit) }
     }
 
-    fn commit(&self) -> &Commit {
+    fn commit(&self) -> &AsyncCommit {
         self.commit.completion()
     }
 
@@ -226,7 +236,7 @@ impl CommitAck {
     /// [`RetriableCommitFailed`](crate::ErrorKind::RetriableCommitFailed). Once the consumer is closed, an error that
     /// another poll would have resolved becomes [`CommitFailed`](crate::ErrorKind::CommitFailed).
     pub fn wait(self) -> Result<()> {
-        self.commit().note_told();
+        self.commit().mark_reported();
         self.commit().wait()
     }
 
@@ -238,7 +248,7 @@ impl CommitAck {
     ///
     /// The errors of [`wait`](CommitAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<()> {
-        let result = self.commit().wait_timeout(timeout).inspect(|_| self.commit().note_told());
+        let result = self.commit().wait_timeout(timeout).inspect(|_| self.commit().mark_reported());
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the commit", timeout)))
     }
 
@@ -275,7 +285,7 @@ impl CommitAck {
         self,
         callback: impl FnOnce(&mut Consumer, &[(TopicPartition, OffsetAndMetadata)], Result<()>) + Send + 'static,
     ) {
-        *self.commit().told.lock() = Told::Callback(Box::new(callback));
+        *self.commit().report_state.lock() = ReportState::Callback(Box::new(callback));
     }
 }
 
@@ -285,7 +295,7 @@ impl Future for CommitAck {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let result = ready!(Pin::new(&mut self.commit).poll(context));
-        self.commit().note_told();
+        self.commit().mark_reported();
         Poll::Ready(result)
     }
 }
@@ -301,11 +311,11 @@ mod tests {
     /// This matters because an unreported failure is logged.
     #[test]
     fn awaiting_ack_marks_result_as_reported() {
-        let commit = Commit::new(Vec::new(), Err(Error::new(ErrorKind::Closed)), &Arc::default());
-        let is_told = |commit: &Commit| matches!(*commit.told.lock(), Told::Somebody);
+        let commit = AsyncCommit::new(Vec::new(), Err(Error::new(ErrorKind::Closed)), &Arc::default());
+        let is_reported = |commit: &AsyncCommit| matches!(*commit.report_state.lock(), ReportState::Reported);
         let ack = CommitAck::new(Arc::clone(&commit));
-        assert!(!is_told(&commit));
+        assert!(!is_reported(&commit));
         let polled = pin!(ack).poll(&mut Context::from_waker(Waker::noop()));
-        assert!(matches!(polled, Poll::Ready(Err(_))) && is_told(&commit));
+        assert!(matches!(polled, Poll::Ready(Err(_))) && is_reported(&commit));
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 #[cfg(feature = "kafka")]
-use super::cluster::RemoteConsumer;
+use super::cluster::ClusterConsumer;
 use super::local::LocalConsumer;
 use super::rebalance::RebalanceListener;
 use super::records::ConsumerRecords;
@@ -48,7 +48,7 @@ pub(super) enum ConsumerBackend {
     Local(LocalConsumer),
     /// A Kafka cluster.
     #[cfg(feature = "kafka")]
-    Cluster(Box<RemoteConsumer>),
+    Cluster(Box<ClusterConsumer>),
 }
 
 /// Calls a method on whichever backend the consumer has.
@@ -141,7 +141,7 @@ impl Consumer {
     /// The errors of [`subscribe`](Consumer::subscribe), and [`IllegalArgument`](ErrorKind::IllegalArgument) for an empty or
     /// invalid pattern.
     pub fn subscribe_pattern(&mut self, pattern: &str, listener: impl RebalanceListener + 'static) -> Result<()> {
-        let pattern = understand(pattern)?;
+        let pattern = compile_pattern(pattern)?;
         dispatch!(&mut self.backend, subscribe_pattern(pattern, Box::new(listener)))
     }
 
@@ -454,7 +454,7 @@ impl Consumer {
 
     /// Stores an error for the next poll to return. Seeking in the affected partition discards it. Only the first error
     /// is stored, because the others will occur again.
-    pub(crate) fn hold_back(&mut self, error: Error) {
+    pub(crate) fn defer_error(&mut self, error: Error) {
         dispatch!(&mut self.backend, defer_error(error));
     }
 
@@ -475,7 +475,7 @@ impl Consumer {
 }
 
 /// Compiles a subscription pattern.
-pub(super) fn understand(pattern: &str) -> Result<TopicPattern> {
+pub(super) fn compile_pattern(pattern: &str) -> Result<TopicPattern> {
     if pattern.is_empty() {
         return Err(Error::illegal_argument("cannot subscribe to an empty pattern"));
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::rebalance::Event;
+use super::rebalance::ListenerEvent;
 
 /// The count and duration of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    pub(super) fn note(&mut self, time: Duration) {
+    pub(super) fn record(&mut self, time: Duration) {
         self.count += 1;
         self.total += time;
         self.max = self.max.max(time);
@@ -68,70 +68,70 @@ pub struct GroupMetrics {
 /// The group metrics so far, and the start times of the operations in progress.
 #[derive(Debug, Default)]
 pub(super) struct GroupCounters {
-    pub(super) counted: GroupMetrics,
-    join_began: Option<Instant>,
-    sync_began: Option<Instant>,
-    rebalance_began: Option<Instant>,
+    pub(super) metrics: GroupMetrics,
+    join_started: Option<Instant>,
+    sync_started: Option<Instant>,
+    rebalance_started: Option<Instant>,
     rebalance_ended: Option<Instant>,
 }
 
 impl GroupCounters {
     /// Starts timing a rebalance, unless one is already in progress.
     pub(super) fn begin_rebalance(&mut self, now: Instant) {
-        self.rebalance_began.get_or_insert(now);
+        self.rebalance_started.get_or_insert(now);
     }
 
     pub(super) fn begin_join(&mut self, now: Instant) {
-        self.join_began = Some(now);
+        self.join_started = Some(now);
     }
 
     pub(super) fn end_join_and_begin_sync(&mut self, now: Instant) {
-        note(&mut self.counted.joins, &mut self.join_began, now);
-        self.sync_began = Some(now);
+        record(&mut self.metrics.joins, &mut self.join_started, now);
+        self.sync_started = Some(now);
     }
 
     pub(super) fn end_sync(&mut self, now: Instant) {
-        note(&mut self.counted.syncs, &mut self.sync_began, now);
+        record(&mut self.metrics.syncs, &mut self.sync_started, now);
     }
 
     pub(super) fn end_rebalance(&mut self, now: Instant) {
-        note(&mut self.counted.rebalances, &mut self.rebalance_began, now);
+        record(&mut self.metrics.rebalances, &mut self.rebalance_started, now);
         self.rebalance_ended = Some(now);
     }
 
     /// Counts the rebalance in progress, if there is one, as failed.
     pub(super) fn fail_rebalance(&mut self) {
-        self.counted.failed_rebalance_total += u64::from(self.rebalance_began.take().is_some());
+        self.metrics.failed_rebalance_total += u64::from(self.rebalance_started.take().is_some());
     }
 
     /// Adds the heartbeats of a membership that is ending. A rebalance in progress is discarded, so that it does not
     /// count toward the next membership.
     pub(super) fn leave(&mut self, heartbeats: u64) {
-        self.counted.heartbeat_total += heartbeats;
-        self.rebalance_began = None;
+        self.metrics.heartbeat_total += heartbeats;
+        self.rebalance_started = None;
     }
 
     /// Records how long the coordinator took to accept a commit.
-    pub(super) fn note_commit(&mut self, took: Duration) {
-        self.counted.commits.note(took);
+    pub(super) fn record_commit(&mut self, took: Duration) {
+        self.metrics.commits.record(took);
     }
 
     /// Records how long the application blocked in a synchronous commit.
-    pub(super) fn note_commit_sync(&mut self, took: Duration) {
-        self.counted.commit_sync_time += took;
+    pub(super) fn record_commit_sync(&mut self, took: Duration) {
+        self.metrics.commit_sync_time += took;
     }
 
     /// Records how long the listener took to handle `event`.
-    pub(super) fn note_listener(&mut self, event: Event, took: Duration) {
+    pub(super) fn record_listener_call(&mut self, event: ListenerEvent, took: Duration) {
         match event {
-            Event::Revoked => self.counted.revoked.note(took),
-            Event::Assigned => self.counted.assigned.note(took),
-            Event::Lost => self.counted.lost.note(took),
+            ListenerEvent::Revoked => self.metrics.revoked.record(took),
+            ListenerEvent::Assigned => self.metrics.assigned.record(took),
+            ListenerEvent::Lost => self.metrics.lost.record(took),
         }
     }
 
     /// Returns the metrics, including the heartbeat count and last heartbeat time of the current membership.
-    pub(super) fn read(
+    pub(super) fn snapshot(
         &self,
         now: Instant,
         assigned_partitions: usize,
@@ -141,17 +141,17 @@ impl GroupCounters {
         let ago = |then: Option<Instant>| then.map(|then| now.saturating_duration_since(then));
         GroupMetrics {
             assigned_partitions,
-            heartbeat_total: self.counted.heartbeat_total + beats,
+            heartbeat_total: self.metrics.heartbeat_total + beats,
             last_heartbeat_ago: ago(last_beat),
             last_rebalance_ago: ago(self.rebalance_ended),
-            ..self.counted.clone()
+            ..self.metrics.clone()
         }
     }
 }
 
-fn note(timing: &mut Timing, began: &mut Option<Instant>, now: Instant) {
-    if let Some(began) = began.take() {
-        timing.note(now.saturating_duration_since(began));
+fn record(timing: &mut Timing, started: &mut Option<Instant>, now: Instant) {
+    if let Some(started) = started.take() {
+        timing.record(now.saturating_duration_since(started));
     }
 }
 

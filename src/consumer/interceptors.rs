@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::records::{ConsumerRecords, Origin};
+use super::records::{ConsumerRecords, RecordsOrigin};
 use crate::client::{ConsumerInterceptor, OffsetAndMetadata, call_interceptor};
 use crate::config::ConsumerConfig;
 use crate::log::Records;
@@ -30,11 +30,11 @@ impl Interceptors {
             return polled;
         }
         let first: Vec<_> = polled.iter().map(ConsumedRecord::from).collect();
-        let made = self.0.iter().enumerate().fold(first, |records, (number, interceptor)| {
+        let intercepted = self.0.iter().enumerate().fold(first, |records, (number, interceptor)| {
             let given = records.clone();
             call_interceptor(number, "on_consume", || interceptor.on_consume(given)).unwrap_or(records)
         });
-        replace(&polled, made).unwrap_or_else(|error| {
+        replace(&polled, intercepted).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot encode the records that the interceptors returned; the poll returns the original records");
             polled
         })
@@ -68,37 +68,37 @@ impl Drop for Interceptors {
 
 /// Groups the interceptors' output by partition. A partition whose records are unchanged keeps the original, zero-copy
 /// records.
-fn replace(polled: &ConsumerRecords, made: Vec<ConsumedRecord>) -> Result<ConsumerRecords, Malformed> {
+fn replace(polled: &ConsumerRecords, intercepted: Vec<ConsumedRecord>) -> Result<ConsumerRecords, Malformed> {
     let mut by_partition: BTreeMap<TopicPartition, Vec<ConsumedRecord>> = BTreeMap::new();
-    for record in made {
+    for record in intercepted {
         by_partition.entry(record.partition.clone()).or_default().push(record);
     }
     let mut replaced = ConsumerRecords::default();
     for (records, origin) in polled.parts() {
-        let Some(made) = by_partition.remove(records.partition()) else { continue };
-        let records = match is_unchanged(records, &made) {
+        let Some(intercepted) = by_partition.remove(records.partition()) else { continue };
+        let records = match is_unchanged(records, &intercepted) {
             true => records.clone(),
-            false => Records::made(records.partition(), &made, records.next_offset())?,
+            false => Records::from_consumed(records.partition(), &intercepted, records.next_offset())?,
         };
         replaced.push(records, origin);
     }
-    for (partition, made) in by_partition {
-        let next_offset = made.last().map_or(0, |record| record.offset.saturating_add(1));
-        replaced.push(Records::made(&partition, &made, next_offset)?, Origin::default());
+    for (partition, intercepted) in by_partition {
+        let next_offset = intercepted.last().map_or(0, |record| record.offset.saturating_add(1));
+        replaced.push(Records::from_consumed(&partition, &intercepted, next_offset)?, RecordsOrigin::default());
     }
     Ok(replaced)
 }
 
-fn is_unchanged(records: &Records, made: &[ConsumedRecord]) -> bool {
-    let is_same = |(record, made): (Record<'_>, &ConsumedRecord)| {
-        let headers = made.headers.iter().map(|(name, value)| (Cow::Borrowed(name.as_str()), value.as_deref()));
-        record.offset() == made.offset
-            && record.timestamp() == made.timestamp
-            && record.key() == made.key.as_deref()
-            && record.value() == made.value.as_deref()
+fn is_unchanged(records: &Records, intercepted: &[ConsumedRecord]) -> bool {
+    let is_same = |(record, intercepted): (Record<'_>, &ConsumedRecord)| {
+        let headers = intercepted.headers.iter().map(|(name, value)| (Cow::Borrowed(name.as_str()), value.as_deref()));
+        record.offset() == intercepted.offset
+            && record.timestamp() == intercepted.timestamp
+            && record.key() == intercepted.key.as_deref()
+            && record.value() == intercepted.value.as_deref()
             && record.headers().map(|header| (header.key(), header.value())).eq(headers)
     };
-    records.len() == made.len() && records.iter().zip(made).all(is_same)
+    records.len() == intercepted.len() && records.iter().zip(intercepted).all(is_same)
 }
 
 #[cfg(test)]
@@ -106,13 +106,13 @@ mod tests {
     use super::*;
     use crate::sync::Mutex;
 
-    type Seen = Arc<Mutex<Vec<String>>>;
+    type CallLog = Arc<Mutex<Vec<String>>>;
 
     /// An interceptor that appends its name to values, drops records with the value `drop`, and logs its other calls.
     #[derive(Debug)]
-    struct Named(&'static str, Seen);
+    struct TaggingInterceptor(&'static str, CallLog);
 
-    impl ConsumerInterceptor for Named {
+    impl ConsumerInterceptor for TaggingInterceptor {
         fn on_consume(&self, mut records: Vec<ConsumedRecord>) -> Vec<ConsumedRecord> {
             records.retain(|record| record.value.as_deref() != Some(b"drop"));
             for value in records.iter_mut().filter_map(|record| record.value.as_mut()) {
@@ -133,9 +133,9 @@ mod tests {
     }
 
     #[derive(Debug)]
-    struct Panicking;
+    struct PanickingInterceptor;
 
-    impl ConsumerInterceptor for Panicking {
+    impl ConsumerInterceptor for PanickingInterceptor {
         fn on_consume(&self, _: Vec<ConsumedRecord>) -> Vec<ConsumedRecord> {
             panic!("on purpose");
         }
@@ -161,7 +161,10 @@ mod tests {
         let mut polled = ConsumerRecords::default();
         for partition in if others { 0..2 } else { 0..1 } {
             let records = [record(partition, 5, Some("drop")), record(partition, 7, (partition == 0).then_some("v"))];
-            polled.push(Records::made(&TopicPartition::new("t", partition), &records, 20).unwrap(), Origin::default());
+            polled.push(
+                Records::from_consumed(&TopicPartition::new("t", partition), &records, 20).unwrap(),
+                RecordsOrigin::default(),
+            );
         }
         polled
     }
@@ -172,11 +175,11 @@ mod tests {
 
     #[test]
     fn interceptors_run_in_order_and_panicking_one_is_skipped() {
-        let seen = Seen::default();
+        let seen = CallLog::default();
         let config = ConsumerConfig::new()
-            .interceptor(Named("a", Arc::clone(&seen)))
-            .interceptor(Panicking)
-            .interceptor(Named("b", Arc::clone(&seen)));
+            .interceptor(TaggingInterceptor("a", Arc::clone(&seen)))
+            .interceptor(PanickingInterceptor)
+            .interceptor(TaggingInterceptor("b", Arc::clone(&seen)));
         let interceptors = Interceptors::new(&config);
         let records = interceptors.on_consume(polled(true));
         assert_eq!(all(&records), [record(0, 7, Some("vab")), record(1, 7, None)]);
@@ -189,8 +192,9 @@ mod tests {
 
     #[test]
     fn interceptors_are_closed_only_once() {
-        let seen = Seen::default();
-        let mut interceptors = Interceptors::new(&ConsumerConfig::new().interceptor(Named("a", Arc::clone(&seen))));
+        let seen = CallLog::default();
+        let mut interceptors =
+            Interceptors::new(&ConsumerConfig::new().interceptor(TaggingInterceptor("a", Arc::clone(&seen))));
         interceptors.close();
         drop(interceptors);
         assert_eq!(*seen.lock(), ["a: closed"]);
@@ -199,31 +203,34 @@ mod tests {
     #[test]
     fn unchanged_records_are_not_copied() {
         #[derive(Debug)]
-        struct Nothing;
-        impl ConsumerInterceptor for Nothing {}
-        let interceptors = Interceptors::new(&ConsumerConfig::new().interceptor(Nothing));
+        struct NoOpInterceptor;
+        impl ConsumerInterceptor for NoOpInterceptor {}
+        let interceptors = Interceptors::new(&ConsumerConfig::new().interceptor(NoOpInterceptor));
         let polled = polled(true);
-        let place = |records: &ConsumerRecords| records.iter().next().unwrap().value().unwrap().as_ptr();
-        let before = place(&polled);
-        assert_eq!(place(&interceptors.on_consume(polled)), before);
+        let address = |records: &ConsumerRecords| records.iter().next().unwrap().value().unwrap().as_ptr();
+        let before = address(&polled);
+        assert_eq!(address(&interceptors.on_consume(polled)), before);
     }
 
     #[test]
     fn interceptor_can_add_and_remove_records() {
         /// An interceptor that replaces every poll's records with a fixed list.
         #[derive(Debug)]
-        struct Instead(Vec<ConsumedRecord>);
-        impl ConsumerInterceptor for Instead {
+        struct ReplacingInterceptor(Vec<ConsumedRecord>);
+        impl ConsumerInterceptor for ReplacingInterceptor {
             fn on_consume(&self, _: Vec<ConsumedRecord>) -> Vec<ConsumedRecord> {
                 self.0.clone()
             }
         }
-        let instead = vec![record(3, 9, Some("x")), record(0, 7, None), record(3, 2, None)];
-        let on_consume = |instead| {
-            let config = ConsumerConfig::new().interceptor(Instead(instead));
+        let replacement = vec![record(3, 9, Some("x")), record(0, 7, None), record(3, 2, None)];
+        let on_consume = |replacement| {
+            let config = ConsumerConfig::new().interceptor(ReplacingInterceptor(replacement));
             all(&Interceptors::new(&config).on_consume(polled(false)))
         };
-        assert_eq!(on_consume(instead.clone()), [&instead[1..2], &instead[..1], &instead[2..]].concat());
+        assert_eq!(
+            on_consume(replacement.clone()),
+            [&replacement[1..2], &replacement[..1], &replacement[2..]].concat()
+        );
         assert_eq!(on_consume(Vec::new()), []);
     }
 }

@@ -10,12 +10,12 @@ use crate::types::TopicPartition;
 /// A consumer's counters. They are plain integers, because only the consumer's thread uses them, and they are updated
 /// per poll, not per record.
 #[derive(Debug, Default)]
-pub(super) struct Counters {
+pub(super) struct ConsumerCounters {
     /// The start times of the first and the latest poll.
-    polled: Option<(Instant, Instant)>,
+    poll_starts: Option<(Instant, Instant)>,
     polls: u32,
     between_polls_max: Duration,
-    in_polls: Duration,
+    time_in_polls: Duration,
     records: u64,
     fetches: u64,
     fetched_bytes: u64,
@@ -23,22 +23,23 @@ pub(super) struct Counters {
     pub(super) group: GroupCounters,
 }
 
-impl Counters {
-    pub(super) fn note_poll_begin(&mut self, now: Instant) {
-        let (first, last) = self.polled.unwrap_or((now, now));
+impl ConsumerCounters {
+    pub(super) fn record_poll_start(&mut self, now: Instant) {
+        let (first, last) = self.poll_starts.unwrap_or((now, now));
         self.between_polls_max = self.between_polls_max.max(now.saturating_duration_since(last));
-        self.polled = Some((first, now));
+        self.poll_starts = Some((first, now));
         self.polls = self.polls.saturating_add(1);
     }
 
     /// Records the end of a poll that returned `records` records. A failed poll counts as 0.
-    pub(super) fn note_poll_end(&mut self, now: Instant, records: usize) {
-        self.in_polls += self.polled.map_or(Duration::ZERO, |(_, began)| now.saturating_duration_since(began));
+    pub(super) fn record_poll_end(&mut self, now: Instant, records: usize) {
+        self.time_in_polls +=
+            self.poll_starts.map_or(Duration::ZERO, |(_, started)| now.saturating_duration_since(started));
         self.records += records as u64;
     }
 
     /// Records a fetch that buffered `bytes` bytes.
-    pub(super) fn note_fetch(&mut self, bytes: usize) {
+    pub(super) fn record_fetch(&mut self, bytes: usize) {
         let bytes = bytes as u64;
         self.fetches += u64::from(0 < bytes);
         self.fetched_bytes += bytes;
@@ -136,15 +137,15 @@ impl Consumer {
     }
 }
 
-impl Counters {
+impl ConsumerCounters {
     /// Returns the metrics at `now`, combined with the given partition and group metrics.
-    pub(super) fn read(
+    pub(super) fn snapshot(
         &self,
         now: Instant,
         mut partitions: Vec<PartitionMetrics>,
         group: GroupMetrics,
     ) -> ConsumerMetrics {
-        let (first, last) = self.polled.unzip();
+        let (first, last) = self.poll_starts.unzip();
         let since = |then: Option<Instant>| then.map(|then| now.saturating_duration_since(then));
         let elapsed = since(first).unwrap_or_default();
         let seconds = elapsed.as_secs_f64().max(1e-9);
@@ -164,9 +165,9 @@ impl Counters {
             records_lag_max: partitions.iter().filter_map(|partition| partition.records_lag).max(),
             records_lead_min: partitions.iter().filter_map(|partition| partition.records_lead).min(),
             last_poll_ago: since(last),
-            time_between_poll_avg: self.polled.map_or(Duration::ZERO, |(first, last)| (last - first) / gaps),
+            time_between_poll_avg: self.poll_starts.map_or(Duration::ZERO, |(first, last)| (last - first) / gaps),
             time_between_poll_max: self.between_polls_max,
-            poll_idle_ratio_avg: self.in_polls.as_secs_f64() / seconds,
+            poll_idle_ratio_avg: self.time_in_polls.as_secs_f64() / seconds,
             group,
             elapsed,
             partitions,

@@ -7,7 +7,7 @@ use crate::error::Result;
 use crate::sync::Arc;
 
 /// Drives a mock consumer, whose polls never really wait.
-pub(crate) trait Script: Send + Sync {
+pub(crate) trait MockScript: Send + Sync {
     /// Runs the actions that are scheduled for this poll. Returns the timeout that the poll should use.
     ///
     /// # Errors
@@ -16,14 +16,14 @@ pub(crate) trait Script: Send + Sync {
     fn begin_poll(&self, timeout: Duration) -> Result<Duration>;
 
     /// Advances the simulated clock to `until`, instead of waiting.
-    fn pass_until(&self, until: Option<Instant>);
+    fn advance_clock_to(&self, until: Option<Instant>);
 }
 
 impl Consumer {
     /// Attaches `script` to all further polls. The consumer keeps it alive.
-    pub(crate) fn follow(&mut self, script: Arc<dyn Script>) {
+    pub(crate) fn set_script(&mut self, script: Arc<dyn MockScript>) {
         match &mut self.backend {
-            ConsumerBackend::Local(consumer) => consumer.follow(script),
+            ConsumerBackend::Local(consumer) => consumer.set_script(script),
             #[cfg(feature = "kafka")]
             ConsumerBackend::Cluster(_) => {}
         }

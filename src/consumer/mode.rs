@@ -7,7 +7,7 @@ use crate::types::TopicPartition;
 
 /// How a consumer gets its partitions. Changing the mode requires an `unsubscribe`.
 #[derive(Debug, Default)]
-pub(super) enum Mode {
+pub(super) enum SubscriptionMode {
     #[default]
     None,
     /// The group assigns partitions of a fixed list of topics.
@@ -20,13 +20,13 @@ pub(super) enum Mode {
     Assigned,
 }
 
-pub(super) fn exclusive_modes() -> Error {
+pub(super) fn mode_conflict_error() -> Error {
     Error::illegal_state(
         "subscribing to topics, subscribing to a pattern and assigning partitions are mutually exclusive: \
      unsubscribe first",
     )
 }
 
-pub(super) fn not_assigned(partition: &TopicPartition) -> Error {
+pub(super) fn not_assigned_error(partition: &TopicPartition) -> Error {
     Error::illegal_state(format!("partition {partition} is not assigned to this consumer"))
 }

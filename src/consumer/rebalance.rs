@@ -163,18 +163,18 @@ impl<'a> Rebalance<'a> {
 
 /// Identifies the listener method to call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Event {
+pub(super) enum ListenerEvent {
     Revoked,
     Assigned,
     Lost,
 }
 
-impl Event {
-    pub(super) fn function(self) -> &'static str {
+impl ListenerEvent {
+    pub(super) fn method_name(self) -> &'static str {
         match self {
-            Event::Revoked => "on_partitions_revoked",
-            Event::Assigned => "on_partitions_assigned",
-            Event::Lost => "on_partitions_lost",
+            ListenerEvent::Revoked => "on_partitions_revoked",
+            ListenerEvent::Assigned => "on_partitions_assigned",
+            ListenerEvent::Lost => "on_partitions_lost",
         }
     }
 }

@@ -15,12 +15,12 @@ use crate::types::{ConsumedRecord, Offset, TopicPartition};
 #[derive(Clone, Debug, Default)]
 pub struct ConsumerRecords {
     /// A partition can have no records here, if the poll only moved its position past skipped batches.
-    by_partition: Vec<(Records, Origin)>,
+    by_partition: Vec<(Records, RecordsOrigin)>,
 }
 
 /// Metadata about a partition's polled records that the records themselves do not carry.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Origin {
+pub(super) struct RecordsOrigin {
     /// The leader epoch of the last record.
     pub(super) leader_epoch: Option<i32>,
     pub(super) topic_id: Option<Uuid>,
@@ -29,18 +29,18 @@ pub(super) struct Origin {
 }
 
 impl ConsumerRecords {
-    pub(super) fn push(&mut self, records: Records, origin: Origin) {
+    pub(super) fn push(&mut self, records: Records, origin: RecordsOrigin) {
         self.by_partition.push((records, origin));
     }
 
     /// Creates a poll result from records that a share group delivered, each run with its delivery count.
     pub(crate) fn delivered(parts: impl IntoIterator<Item = (Records, i16)>) -> Self {
-        let origin = |count| Origin { delivery_count: Some(count), ..Origin::default() };
+        let origin = |count| RecordsOrigin { delivery_count: Some(count), ..RecordsOrigin::default() };
         ConsumerRecords { by_partition: parts.into_iter().map(|(records, count)| (records, origin(count))).collect() }
     }
 
     /// Iterates over the entries as they were [pushed](ConsumerRecords::push), including empty ones.
-    pub(super) fn parts(&self) -> impl Iterator<Item = (&Records, Origin)> {
+    pub(super) fn parts(&self) -> impl Iterator<Item = (&Records, RecordsOrigin)> {
         self.by_partition.iter().map(|(records, origin)| (records, *origin))
     }
 
@@ -50,7 +50,7 @@ impl ConsumerRecords {
     }
 
     /// Truncates each partition's records to the length that `count` returns for them.
-    pub(crate) fn keep_first(&mut self, mut count: impl FnMut(&Records) -> usize) {
+    pub(crate) fn truncate_each(&mut self, mut count: impl FnMut(&Records) -> usize) {
         for (records, _) in &mut self.by_partition {
             let count = count(records);
             if count < records.len() {
@@ -99,10 +99,10 @@ impl ConsumerRecords {
     /// # }
     /// ```
     pub fn next_offsets(&self) -> Vec<(TopicPartition, OffsetAndMetadata)> {
-        let next = |(records, origin): &(Records, Origin)| {
+        let next = |(records, origin): &(Records, RecordsOrigin)| {
             let next = to_commit(records.next_offset(), origin.leader_epoch);
             let partition = records.partition();
-            let next = if let Some(topic_id) = origin.topic_id { next.found_in(partition, topic_id) } else { next };
+            let next = if let Some(topic_id) = origin.topic_id { next.with_origin(partition, topic_id) } else { next };
             (partition.clone(), next)
         };
         self.by_partition.iter().map(next).collect()
@@ -111,7 +111,7 @@ impl ConsumerRecords {
     /// Iterates over all records, one partition after another. The order of the partitions is unspecified.
     #[inline]
     pub fn iter(&self) -> ConsumerRecordsIter<'_> {
-        ConsumerRecordsIter { at: None, behind: self.by_partition.iter() }
+        ConsumerRecordsIter { current: None, remaining: self.by_partition.iter() }
     }
 }
 
@@ -129,8 +129,8 @@ impl<'a> IntoIterator for &'a ConsumerRecords {
 #[derive(Clone, Debug)]
 pub struct ConsumerRecordsIter<'a> {
     /// The current partition, its remaining records and their delivery count.
-    at: Option<(&'a TopicPartition, RecordsIter<'a>, Option<i16>)>,
-    behind: std::slice::Iter<'a, (Records, Origin)>,
+    current: Option<(&'a TopicPartition, RecordsIter<'a>, Option<i16>)>,
+    remaining: std::slice::Iter<'a, (Records, RecordsOrigin)>,
 }
 
 impl<'a> Iterator for ConsumerRecordsIter<'a> {
@@ -139,19 +139,19 @@ impl<'a> Iterator for ConsumerRecordsIter<'a> {
     #[inline(always)] // like `RecordsIter::next`
     fn next(&mut self) -> Option<ConsumerRecord<'a>> {
         loop {
-            if let Some((partition, records, delivery_count)) = &mut self.at
+            if let Some((partition, records, delivery_count)) = &mut self.current
                 && let Some(record) = records.next()
             {
                 return Some(ConsumerRecord { partition, record, delivery_count: *delivery_count });
             }
-            let (records, origin) = self.behind.next()?;
-            self.at = Some((records.partition(), records.iter(), origin.delivery_count));
+            let (records, origin) = self.remaining.next()?;
+            self.current = Some((records.partition(), records.iter(), origin.delivery_count));
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let at = self.at.as_ref().map_or(0, |(_, records, _)| records.len());
-        let left = at + self.behind.as_slice().iter().map(|(records, _)| records.len()).sum::<usize>();
+        let current = self.current.as_ref().map_or(0, |(_, records, _)| records.len());
+        let left = current + self.remaining.as_slice().iter().map(|(records, _)| records.len()).sum::<usize>();
         (left, Some(left))
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::ErrorKind;
-use super::exhausted::Lack;
+use super::exhausted::ExhaustedResource;
 
 impl fmt::Display for ErrorKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -189,7 +189,7 @@ impl fmt::Display for ErrorKind {
             ErrorKind::OffsetMetadataTooLarge { len, limit } => {
                 write!(f, "the offset metadata is too large: {len} bytes, offset.metadata.max.bytes is {limit}")
             }
-            ErrorKind::StorageFull => f.write_str(Lack::Space.text()),
+            ErrorKind::StorageFull => f.write_str(ExhaustedResource::Space.message()),
             ErrorKind::StoreFull { used, limit } => {
                 write!(
                     f,

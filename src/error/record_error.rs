@@ -38,7 +38,7 @@ impl fmt::Display for RecordErrors {
 impl StdError for RecordErrors {}
 
 impl Error {
-    pub(crate) fn of_records(self, errors: impl IntoIterator<Item = (usize, &'static str)>) -> Self {
+    pub(crate) fn with_record_errors(self, errors: impl IntoIterator<Item = (usize, &'static str)>) -> Self {
         let errors = errors.into_iter().map(|(index, reason)| RecordError { index, reason });
         self.caused_by(RecordErrors(errors.collect()))
     }
@@ -60,7 +60,7 @@ mod tests {
     fn message_names_first_invalid_record_and_accessor_lists_all() {
         let error = |count: usize| {
             let error = Error::new(ErrorKind::InvalidRecord { reason: "why" });
-            error.of_records((3..3 + count).map(|index| (index, "no key")))
+            error.with_record_errors((3..3 + count).map(|index| (index, "no key")))
         };
         assert_eq!(error(1).to_string(), "the topic rejected the record: why: record 3: no key");
         assert_eq!(error(3).to_string(), "the topic rejected the record: why: record 3: no key, and 2 others");

@@ -10,39 +10,39 @@ const LEN_MAX: usize = 600;
 
 /// Number of characters kept at each end of a shortened string. Together they exceed the maximum length of a topic
 /// name, so a name that was too long is still too long after shortening.
-const KEPT: usize = 150;
+const CHARS_KEPT_PER_END: usize = 150;
 
 /// Returns `text` unchanged if it is short. Otherwise replaces its middle with a note of its total length.
-pub(super) fn cut(text: &str) -> Cow<'_, str> {
+pub(super) fn shorten(text: &str) -> Cow<'_, str> {
     if text.len() <= LEN_MAX {
         return Cow::Borrowed(text);
     }
     let end = |from: Option<(usize, char)>| from.map_or(0, |(at, _)| at);
-    let (first, last) = text.split_at(end(text.char_indices().nth(KEPT)));
-    let last = last.split_at(end(last.char_indices().nth_back(KEPT - 1))).1;
+    let (first, last) = text.split_at(end(text.char_indices().nth(CHARS_KEPT_PER_END)));
+    let last = last.split_at(end(last.char_indices().nth_back(CHARS_KEPT_PER_END - 1))).1;
     Cow::Owned(format!("{first}... ({} bytes) ...{last}", text.len()))
 }
 
-/// Applies [`cut`] to the topic name of `partition`, in place.
-pub(super) fn cut_partition(partition: &mut TopicPartition) {
-    if let Cow::Owned(topic) = cut(partition.topic()) {
+/// Applies [`shorten`] to the topic name of `partition`, in place.
+pub(super) fn shorten_topic_name(partition: &mut TopicPartition) {
+    if let Cow::Owned(topic) = shorten(partition.topic()) {
         *partition = TopicPartition::new(topic, partition.partition());
     }
 }
 
-/// Applies [`cut`] to the caller-supplied strings in `kind`.
-pub(super) fn cut_texts(kind: &mut ErrorKind) {
-    for text in texts(kind).into_iter().flatten() {
-        if let Cow::Owned(shorter) = cut(text) {
+/// Applies [`shorten`] to the caller-supplied strings in `kind`.
+pub(super) fn shorten_strings(kind: &mut ErrorKind) {
+    for text in caller_strings(kind).into_iter().flatten() {
+        if let Cow::Owned(shorter) = shorten(text) {
             *text = shorter;
         }
     }
     if let ErrorKind::NoOffsetForPartition { partitions } = kind {
-        partitions.iter_mut().for_each(cut_partition);
+        partitions.iter_mut().for_each(shorten_topic_name);
     }
 }
 
-fn texts(kind: &mut ErrorKind) -> [Option<&mut String>; 2] {
+fn caller_strings(kind: &mut ErrorKind) -> [Option<&mut String>; 2] {
     match kind {
         ErrorKind::InvalidConfig { key, value, .. } => [Some(key), Some(value)],
         ErrorKind::GroupSubscribedToTopic { group, topic } => [Some(group), Some(topic)],
@@ -79,11 +79,11 @@ mod tests {
     #[test]
     fn long_text_is_shortened_in_the_middle() {
         let whole = "é".repeat(300);
-        assert_eq!(cut(&whole), whole);
+        assert_eq!(shorten(&whole), whole);
         let long = format!("first{}last", "é".repeat(1 << 19));
-        let shown = cut(&long);
+        let shown = shorten(&long);
         assert!(shown.starts_with("firsté") && shown.contains("é... (1048585 bytes) ...é") && shown.ends_with("élast"));
-        assert_eq!(shown.chars().filter(|letter| *letter == 'é').count(), 2 * KEPT - 9);
+        assert_eq!(shown.chars().filter(|letter| *letter == 'é').count(), 2 * CHARS_KEPT_PER_END - 9);
     }
 
     #[test]

@@ -12,11 +12,11 @@ use crate::types::Timestamp;
 
 /// Identifies a classic join or sync request, whose response may be deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct CallId(pub(crate) u64);
+pub(crate) struct RequestId(pub(crate) u64);
 
 /// The time of an event, on both clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Now {
+pub(crate) struct EventTime {
     /// The monotonic time, for deadlines.
     pub(crate) instant: Instant,
     /// The wall-clock time, for records.
@@ -38,11 +38,11 @@ pub(crate) struct JoinGroup {
     /// `None` for a new member.
     pub(crate) member_id: Option<String>,
     /// The id to give a new member. The caller generates it, so that the state machine stays deterministic.
-    pub(crate) fresh_id: String,
+    pub(crate) new_member_id: String,
     /// Whether a new member must repeat the request with its new id before it is admitted (KIP-394).
     pub(crate) requires_known_member_id: bool,
     /// Whether the client supports [`Joined::skip_assignment`] (KIP-814).
-    pub(crate) understands_skipping: bool,
+    pub(crate) supports_skip_assignment: bool,
     pub(crate) instance_id: Option<String>,
     pub(crate) client_id: String,
     pub(crate) client_host: String,
@@ -64,7 +64,7 @@ pub(crate) struct Protocol {
 
 /// A successful `JoinGroup` response: the member is in the new generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Joined {
+pub(crate) struct JoinGroupResponse {
     pub(crate) member_id: String,
     pub(crate) generation: i32,
     /// The assignor that the group chose.
@@ -142,7 +142,7 @@ impl ConsumerHeartbeat {
 
 /// The response to a [`ConsumerHeartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct HeartbeatAnswer {
+pub(crate) struct ConsumerHeartbeatResponse {
     /// The epoch that the member must use in its next heartbeat and in its commits.
     pub(crate) member_epoch: i32,
     /// The time until the next heartbeat.
@@ -154,72 +154,76 @@ pub(crate) struct HeartbeatAnswer {
 
 /// The response to a classic join or sync request.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum GroupResponse {
     /// The response to [`JoinGroup`].
-    Joined(Result<Joined, Refusal>),
+    Join(Result<JoinGroupResponse, GroupError>),
     /// The response to [`SyncGroup`], with the member's assignment.
-    Synced(Result<Vec<u8>, Refusal>),
+    Sync(Result<Vec<u8>, GroupError>),
 }
 
-impl Answer {
+impl GroupResponse {
     /// Returns the error if the request failed.
-    pub(crate) fn refusal(self) -> Option<Refusal> {
+    pub(crate) fn into_error(self) -> Option<GroupError> {
         match self {
-            Answer::Joined(answer) => answer.err(),
-            Answer::Synced(answer) => answer.err(),
+            GroupResponse::Join(result) => result.err(),
+            GroupResponse::Sync(result) => result.err(),
         }
     }
 
     /// Returns a response to the same kind of request that fails with `error`.
-    pub(super) fn refused(&self, refusal: Refusal) -> Self {
+    pub(super) fn with_error(&self, into_error: GroupError) -> Self {
         match self {
-            Answer::Joined(_) => Answer::Joined(Err(refusal)),
-            Answer::Synced(_) => Answer::Synced(Err(refusal)),
+            GroupResponse::Join(_) => GroupResponse::Join(Err(into_error)),
+            GroupResponse::Sync(_) => GroupResponse::Sync(Err(into_error)),
         }
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for GroupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::UnknownMemberId => f.write_str("the group does not know the member"),
-            Refusal::IllegalGeneration => f.write_str("the member's generation is not the group's current generation"),
-            Refusal::RebalanceInProgress => f.write_str("the group is rebalancing"),
-            Refusal::MemberIdRequired { member_id } => {
+            GroupError::UnknownMemberId => f.write_str("the group does not know the member"),
+            GroupError::IllegalGeneration => {
+                f.write_str("the member's generation is not the group's current generation")
+            }
+            GroupError::RebalanceInProgress => f.write_str("the group is rebalancing"),
+            GroupError::MemberIdRequired { member_id } => {
                 write!(f, "the member must rejoin with the member id {member_id}")
             }
-            Refusal::FencedInstanceId => {
+            GroupError::FencedInstanceId => {
                 f.write_str("the member was fenced by a newer member with the same group.instance.id")
             }
-            Refusal::UnreleasedInstanceId => f.write_str("another active member has the same group.instance.id"),
-            Refusal::InconsistentGroupProtocol => f.write_str("the members have no assignor in common"),
-            Refusal::InvalidSessionTimeout => f.write_str(
+            GroupError::UnreleasedInstanceId => f.write_str("another active member has the same group.instance.id"),
+            GroupError::InconsistentGroupProtocol => f.write_str("the members have no assignor in common"),
+            GroupError::InvalidSessionTimeout => f.write_str(
                 "session.timeout.ms is outside the range from group.min.session.timeout.ms to \
              group.max.session.timeout.ms",
             ),
-            Refusal::GroupMaxSizeReached { limit } => {
+            GroupError::GroupMaxSizeReached { limit } => {
                 write!(f, "the group has reached its maximum size of {limit} members")
             }
-            Refusal::SubscriptionsTooLarge { len, limit } => write!(
+            GroupError::SubscriptionsTooLarge { len, limit } => write!(
                 f,
                 "with this member, the group's subscriptions take {len} bytes, but the limit is {limit}: \
                  subscribe to fewer topics, or use group.protocol=consumer, which stores each member separately"
             ),
-            Refusal::CoordinatorNotAvailable => f.write_str("the group coordinator is not available"),
-            Refusal::GroupIdNotFound => f.write_str("the group does not exist"),
-            Refusal::StaleMemberEpoch => f.write_str("the member epoch is stale: retry after the next heartbeat"),
-            Refusal::FencedMemberEpoch => f.write_str("the member epoch was fenced: the member must rejoin"),
-            Refusal::UnsupportedAssignor => f.write_str("the assignor is not in group.consumer.assignors"),
-            Refusal::InvalidRequest { reason } => f.write_str(reason),
-            Refusal::InvalidRegularExpression { reason } => write!(f, "the subscription pattern is invalid: {reason}"),
-            Refusal::Unwritten(error) => write!(f, "cannot write the group's records: {error}"),
+            GroupError::CoordinatorNotAvailable => f.write_str("the group coordinator is not available"),
+            GroupError::GroupIdNotFound => f.write_str("the group does not exist"),
+            GroupError::StaleMemberEpoch => f.write_str("the member epoch is stale: retry after the next heartbeat"),
+            GroupError::FencedMemberEpoch => f.write_str("the member epoch was fenced: the member must rejoin"),
+            GroupError::UnsupportedAssignor => f.write_str("the assignor is not in group.consumer.assignors"),
+            GroupError::InvalidRequest { reason } => f.write_str(reason),
+            GroupError::InvalidRegularExpression { reason } => {
+                write!(f, "the subscription pattern is invalid: {reason}")
+            }
+            GroupError::Unwritten(error) => write!(f, "cannot write the group's records: {error}"),
         }
     }
 }
 
 /// The reason why a group rejects a request. Most variants have the names of Kafka's error codes.
 #[derive(Clone, Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum GroupError {
     /// The member id is not in the group.
     UnknownMemberId,
     /// The request's generation is not the current one.

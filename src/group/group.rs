@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::classic::{ClassicConfig, ClassicGroup, ClassicState};
-use super::coordinator::share::ShareGroup;
-use super::event::{MemberIdentity, Now, Refusal};
+use super::coordinator::share::ShareGroupMetadata;
+use super::event::{EventTime, GroupError, MemberIdentity};
 use super::member::PROTOCOL_TYPE;
 use super::modern::{ConsumerGroupState, ModernConfig, ModernGroup, TopicsImage};
 use super::protocol::Subscription;
@@ -20,7 +20,7 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 /// The state of one group. The state machine drops a group that has neither offsets nor membership state.
 #[derive(Debug, Default)]
 pub(super) struct Group {
-    pub(super) kind: Kind,
+    pub(super) kind: GroupKind,
     pub(super) offsets: HashMap<TopicPartition, CommittedOffset>,
     /// For each subscribed topic name or pattern, the topics version since which the group has subscribed to it. Held
     /// in memory only.
@@ -34,7 +34,7 @@ pub(super) struct Group {
 
 /// The type of a group, with its membership state. The type can change only while the group has no members.
 #[derive(Debug, Default)]
-pub(super) enum Kind {
+pub(super) enum GroupKind {
     /// A group without members. It only holds the offsets of consumers with manually assigned partitions.
     #[default]
     Simple,
@@ -43,17 +43,17 @@ pub(super) enum Kind {
     /// The consumer protocol: the coordinator assigns the partitions (KIP-848).
     Modern(Box<ModernGroup>),
     /// A share group, whose members share records instead of owning partitions (KIP-932).
-    Share(Box<ShareGroup>),
+    Share(Box<ShareGroupMetadata>),
 }
 
 impl Group {
     /// Returns the classic group, converting a simple group first. Returns `None` for other types.
     pub(super) fn as_classic(&mut self, config: &Arc<ClassicConfig>) -> Option<&mut ClassicGroup> {
-        if let Kind::Simple = self.kind {
-            self.kind = Kind::Classic(Box::new(ClassicGroup::new(config)));
+        if let GroupKind::Simple = self.kind {
+            self.kind = GroupKind::Classic(Box::new(ClassicGroup::new(config)));
         }
         match &mut self.kind {
-            Kind::Classic(group) => Some(group),
+            GroupKind::Classic(group) => Some(group),
             _ => None,
         }
     }
@@ -61,15 +61,15 @@ impl Group {
     /// Returns the KIP-848 group, converting a simple or unused classic group first. Returns `None` for other types.
     pub(super) fn as_modern(&mut self, name: &str, config: &Arc<ModernConfig>) -> Option<&mut ModernGroup> {
         let is_free = match &self.kind {
-            Kind::Simple => true,
-            Kind::Classic(group) => group.is_unused(),
-            Kind::Modern(_) | Kind::Share(_) => false,
+            GroupKind::Simple => true,
+            GroupKind::Classic(group) => group.is_unused(),
+            GroupKind::Modern(_) | GroupKind::Share(_) => false,
         };
         if is_free {
-            self.kind = Kind::Modern(Box::new(ModernGroup::new(name, Arc::clone(config))));
+            self.kind = GroupKind::Modern(Box::new(ModernGroup::new(name, Arc::clone(config))));
         }
         match &mut self.kind {
-            Kind::Modern(group) => Some(group),
+            GroupKind::Modern(group) => Some(group),
             _ => None,
         }
     }
@@ -77,9 +77,9 @@ impl Group {
     /// Returns when the group's timers must run next.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match &self.kind {
-            Kind::Simple | Kind::Share(_) => None,
-            Kind::Classic(group) => group.next_deadline(),
-            Kind::Modern(group) => group.next_deadline(),
+            GroupKind::Simple | GroupKind::Share(_) => None,
+            GroupKind::Classic(group) => group.next_deadline(),
+            GroupKind::Modern(group) => group.next_deadline(),
         }
     }
 
@@ -89,14 +89,14 @@ impl Group {
         member: Option<&MemberIdentity>,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
         topics: &dyn TopicsImage,
-        now: Now,
-    ) -> Result<(), Refusal> {
+        now: EventTime,
+    ) -> Result<(), GroupError> {
         match &mut self.kind {
-            Kind::Simple if member.is_some() => Err(Refusal::GroupIdNotFound),
-            Kind::Simple => Ok(()),
-            Kind::Share(_) => Err(Refusal::InconsistentGroupProtocol),
-            Kind::Classic(group) => group.commit(member, now),
-            Kind::Modern(group) => {
+            GroupKind::Simple if member.is_some() => Err(GroupError::GroupIdNotFound),
+            GroupKind::Simple => Ok(()),
+            GroupKind::Share(_) => Err(GroupError::InconsistentGroupProtocol),
+            GroupKind::Classic(group) => group.commit(member, now),
+            GroupKind::Modern(group) => {
                 let grant = group.check_commit(member, false)?;
                 offsets.iter().try_for_each(|(partition, _)| {
                     let topic = topics.find(partition.topic());
@@ -112,7 +112,7 @@ impl Group {
     pub(super) fn apply_commit(&mut self, partition: TopicPartition, committed: Option<CommittedOffset>) -> bool {
         match committed {
             Some(committed) => {
-                self.take_from_share();
+                self.discard_share_group();
                 self.offsets.insert(partition, committed)
             }
             None => {
@@ -125,9 +125,9 @@ impl Group {
 
     /// Counts deleted offsets that the group's consumers are not known to have read. Returns the number of them that
     /// are also not committed, and adds it to `deleted_unread`.
-    pub(super) fn note_deleted(&mut self, partition: &TopicPartition, deleted: &[Range<Offset>]) -> u64 {
+    pub(super) fn count_unread_deletions(&mut self, partition: &TopicPartition, deleted: &[Range<Offset>]) -> u64 {
         let committed = self.offsets.get(partition).map_or(0, |committed| committed.offset);
-        let unread = deleted.iter().map(|deleted| len(deleted, committed)).sum();
+        let unread = deleted.iter().map(|deleted| count_offsets_from(deleted, committed)).sum();
         if unread > 0 {
             *self.deleted_unread.entry(partition.clone()).or_default() += unread;
         }
@@ -140,18 +140,18 @@ impl Group {
         let offset = OffsetAndMetadata::new(committed.offset).with_metadata(committed.metadata.as_str());
         let offset = offset.with_leader_epoch(committed.leader_epoch.unwrap_or(-1));
         Some(match committed.topic_id {
-            Some(id) => offset.found_in(partition, Uuid::from_bytes(id)),
+            Some(id) => offset.with_origin(partition, Uuid::from_bytes(id)),
             None => offset, // written by a version that did not store topic ids
         })
     }
 
     /// Returns whether the group has neither offsets nor membership state, so that it can be dropped.
-    pub(super) fn is_unknown(&self) -> bool {
+    pub(super) fn has_no_state(&self) -> bool {
         let is_unused = match &self.kind {
-            Kind::Simple => true,
-            Kind::Classic(group) => group.is_unused(),
-            Kind::Modern(group) => group.is_unknown(),
-            Kind::Share(group) => group.is_unknown(),
+            GroupKind::Simple => true,
+            GroupKind::Classic(group) => group.is_unused(),
+            GroupKind::Modern(group) => group.has_no_records(),
+            GroupKind::Share(group) => group.has_no_records(),
         };
         is_unused && self.offsets.is_empty()
     }
@@ -159,9 +159,9 @@ impl Group {
     /// Returns whether the group has no members and is not rebalancing.
     pub(super) fn is_empty(&self) -> bool {
         match &self.kind {
-            Kind::Simple | Kind::Share(_) => true,
-            Kind::Classic(group) => group.state() == ClassicState::Empty,
-            Kind::Modern(group) => group.state() == ConsumerGroupState::Empty,
+            GroupKind::Simple | GroupKind::Share(_) => true,
+            GroupKind::Classic(group) => group.state() == ClassicState::Empty,
+            GroupKind::Modern(group) => group.state() == ConsumerGroupState::Empty,
         }
     }
 
@@ -172,28 +172,28 @@ impl Group {
     /// became empty, for both protocols. Kafka counts from the commit for KIP-848 groups, so a group that was idle for
     /// longer loses its offsets when its last member leaves. And an offset that is committed to an empty group counts
     /// from that commit, whereas Kafka expires it with the others.
-    pub(super) fn over(&self, name: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
-        if let Kind::Share(_) = self.kind {
+    pub(super) fn expiry_tombstones(&self, name: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
+        if let GroupKind::Share(_) = self.kind {
             return Vec::new(); // a share group never expires, because its backlog is unfinished work
         }
         let Some(in_use) = self.topics_in_use() else { return Vec::new() };
         let empty_since = match &self.kind {
-            Kind::Classic(group) if self.is_empty() => group.since(),
-            Kind::Modern(group) if self.is_empty() => group.since(),
+            GroupKind::Classic(group) if self.is_empty() => group.state_timestamp(),
+            GroupKind::Modern(group) if self.is_empty() => group.epoch_timestamp(),
             _ => None,
         };
-        let is_over = |committed: &CommittedOffset| match committed.expire_timestamp {
+        let is_expired = |committed: &CommittedOffset| match committed.expire_timestamp {
             Some(expire_timestamp) => expire_timestamp <= now,
-            None => is_past(empty_since.max(Some(committed.commit_timestamp)).unwrap_or(now), retention, now),
+            None => has_elapsed(empty_since.max(Some(committed.commit_timestamp)).unwrap_or(now), retention, now),
         };
-        let over = self
+        let expiry_tombstones = self
             .offsets
             .iter()
-            .filter(|(partition, committed)| !in_use.contains(partition.topic()) && is_over(committed));
-        let mut over: Vec<_> = over.map(|(partition, _)| partition).collect();
-        over.sort_unstable();
-        let is_last = over.len() == self.offsets.len() && self.is_empty();
-        let records = over.into_iter().map(|partition| offset_record(name, partition, None));
+            .filter(|(partition, committed)| !in_use.contains(partition.topic()) && is_expired(committed));
+        let mut expiry_tombstones: Vec<_> = expiry_tombstones.map(|(partition, _)| partition).collect();
+        expiry_tombstones.sort_unstable();
+        let is_last = expiry_tombstones.len() == self.offsets.len() && self.is_empty();
+        let records = expiry_tombstones.into_iter().map(|partition| offset_record(name, partition, None));
         let members = if is_last { self.membership_tombstones(name) } else { Vec::new() };
         records.chain(members).collect()
     }
@@ -202,9 +202,9 @@ impl Group {
     /// the group is rebalancing or its subscriptions cannot be decoded.
     pub(super) fn topics_in_use(&self) -> Option<HashSet<String>> {
         let group = match &self.kind {
-            Kind::Simple | Kind::Share(_) => return Some(HashSet::new()),
-            Kind::Classic(group) => group,
-            Kind::Modern(group) => return Some(group.topics().into_iter().map(str::to_owned).collect()),
+            GroupKind::Simple | GroupKind::Share(_) => return Some(HashSet::new()),
+            GroupKind::Classic(group) => group,
+            GroupKind::Modern(group) => return Some(group.topics().into_iter().map(str::to_owned).collect()),
         };
         match group.state() {
             ClassicState::Empty => Some(HashSet::new()),
@@ -223,24 +223,24 @@ impl Group {
     /// Returns the tombstones for the group's membership records, if it has any.
     pub(super) fn membership_tombstones(&self, name: &str) -> Vec<CoordinatorRecord> {
         match &self.kind {
-            Kind::Classic(group) if !group.is_unused() => {
+            GroupKind::Classic(group) if !group.is_unused() => {
                 vec![CoordinatorRecord::GroupMetadata { group: name.to_owned(), metadata: None }]
             }
-            Kind::Modern(group) => group.tombstones(),
-            Kind::Share(group) => group.tombstones(name),
+            GroupKind::Modern(group) => group.tombstones(),
+            GroupKind::Share(group) => group.tombstones(name),
             _ => Vec::new(),
         }
     }
 }
 
 /// Returns the number of offsets in `offsets` that are at or above `from`.
-pub(super) fn len(offsets: &Range<Offset>, from: Offset) -> u64 {
+pub(super) fn count_offsets_from(offsets: &Range<Offset>, from: Offset) -> u64 {
     u64::try_from(offsets.end - offsets.start.max(from)).unwrap_or(0)
 }
 
 /// Returns whether at least `time` has passed between `start` and `now`.
-fn is_past(begin: Timestamp, time: Duration, now: Timestamp) -> bool {
-    begin.saturating_add(i64::try_from(time.as_millis()).unwrap_or(i64::MAX)) <= now
+fn has_elapsed(start: Timestamp, time: Duration, now: Timestamp) -> bool {
+    start.saturating_add(i64::try_from(time.as_millis()).unwrap_or(i64::MAX)) <= now
 }
 
 /// Builds an offset commit record, or its tombstone if `committed` is `None`.

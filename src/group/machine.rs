@@ -1,27 +1,27 @@
 //! The state machine for all groups.
 //!
 //! It has no clock, log or thread. Each method either reads the state or returns the records to write. Persistent state
-//! changes only through [`apply`](GroupMachine::apply) and [`written`](GroupMachine::written), so live operation and
+//! changes only through [`apply`](GroupStateMachine::apply) and [`on_record_written`](GroupStateMachine::on_record_written), so live operation and
 //! replay after a restart share one code path.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::classic::{ClassicConfig, ClassicGroup, Effects};
-use super::coordinator::start_offsets::{is_pattern, is_pattern_of};
+use super::classic::{ClassicConfig, ClassicGroup, GroupEffects};
+use super::coordinator::start_offsets::{is_pattern, pattern_matches};
 use super::event::{
-    Answer, CallId, ConsumerHeartbeat, HeartbeatAnswer, JoinGroup, LeavingMember, MemberIdentity, Now, Refusal,
-    SyncGroup,
+    ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, GroupResponse, JoinGroup, LeavingMember,
+    MemberIdentity, RequestId, SyncGroup,
 };
-use super::group::len;
-use super::group::{Group, Kind, offset_record};
+use super::group::count_offsets_from;
+use super::group::{Group, GroupKind, offset_record};
 use super::member::LOCAL_HOST;
 use super::modern::{ModernConfig, ModernGroup, TopicsImage};
 use super::offsets_log::RECORD_BYTES_MAX;
-use super::pending_commits::Unsettled;
+use super::pending_commits::UnappliedCommits;
 use super::record::{CommittedOffset, CoordinatorRecord, GroupMetadata, MemberMetadata};
-use super::topic_index::Readers;
+use super::topic_index::GroupsByTopic;
 use crate::assignor::server_assignor;
 use crate::client::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
@@ -30,28 +30,28 @@ use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind};
 use crate::primitive::STRING_LEN_MAX;
 use crate::sync::Arc;
-use crate::topic::Unread;
+use crate::topic::UnreadRanges;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The state of all groups in a data directory.
 #[derive(Debug)]
-pub(crate) struct GroupMachine {
+pub(crate) struct GroupStateMachine {
     settings: BrokerConfig,
     classic: Arc<ClassicConfig>,
     modern: Arc<ModernConfig>,
     /// The groups that have offsets or membership state, by name.
     groups: HashMap<String, Group>,
     /// For each topic, the groups that have committed offsets in it.
-    readers: Readers,
+    committed_topics: GroupsByTopic,
     /// For each topic name or pattern, the groups that subscribe to it.
-    subscribers: Readers,
+    subscribed_topics: GroupsByTopic,
     /// The next timer deadline of each group that has one, earliest first.
     deadlines: BTreeSet<(Instant, String)>,
-    /// The replayed metadata of classic groups, held until [`begin`](GroupMachine::begin) restores them.
-    recorded: HashMap<String, GroupMetadata>,
+    /// The replayed metadata of classic groups, held until [`finish_replay`](GroupStateMachine::finish_replay) restores them.
+    replayed_classic: HashMap<String, GroupMetadata>,
 }
 
-impl GroupMachine {
+impl GroupStateMachine {
     pub(super) fn new(settings: BrokerConfig) -> Self {
         let classic = Arc::new(ClassicConfig {
             session_timeout_min: settings.get_group_min_session_timeout(),
@@ -71,8 +71,17 @@ impl GroupMachine {
                 .filter_map(|name| server_assignor(name))
                 .collect(),
         });
-        let (groups, readers, subscribers, deadlines, recorded) = Default::default();
-        GroupMachine { settings, classic, modern, groups, readers, subscribers, deadlines, recorded }
+        let (groups, committed_topics, subscribed_topics, deadlines, replayed_classic) = Default::default();
+        GroupStateMachine {
+            settings,
+            classic,
+            modern,
+            groups,
+            committed_topics,
+            subscribed_topics,
+            deadlines,
+            replayed_classic,
+        }
     }
 
     #[cfg(feature = "simulation")]
@@ -85,33 +94,33 @@ impl GroupMachine {
     }
 
     /// Applies a record that is in the log. Records must be applied in log order.
-    pub(super) fn apply(&mut self, record: CoordinatorRecord, now: Now) {
+    pub(super) fn apply(&mut self, record: CoordinatorRecord, now: EventTime) {
         match record {
             CoordinatorRecord::OffsetCommit { group, topic, partition, committed } => {
                 let is_committed = committed.is_some();
                 let partition = TopicPartition::new(topic.as_str(), partition);
                 let was_committed = self.change(&group, |group| group.apply_commit(partition, committed));
                 match (was_committed, is_committed) {
-                    (false, true) => self.readers.add(&topic, &group),
-                    (true, false) => self.readers.remove(&topic, &group),
+                    (false, true) => self.committed_topics.add(&topic, &group),
+                    (true, false) => self.committed_topics.remove(&topic, &group),
                     _ => {}
                 }
             }
             CoordinatorRecord::GroupMetadata { group, metadata: Some(metadata) } => {
-                self.recorded.insert(group, metadata);
+                self.replayed_classic.insert(group, metadata);
             }
             CoordinatorRecord::GroupMetadata { group, metadata: None } => {
-                self.recorded.remove(&group);
+                self.replayed_classic.remove(&group);
                 self.change(&group, |group| {
-                    if let Kind::Classic(_) = group.kind {
-                        group.kind = Kind::Simple;
+                    if let GroupKind::Classic(_) = group.kind {
+                        group.kind = GroupKind::Simple;
                     }
                 });
             }
             CoordinatorRecord::ConsumerGroup { group: name, record } => {
                 let config = Arc::clone(&self.modern);
                 self.change(&name, |group| {
-                    group.take_from_share();
+                    group.discard_share_group();
                     if let Some(group) = group.as_modern(&name, &config) {
                         group.apply(record, now);
                     }
@@ -123,50 +132,64 @@ impl GroupMachine {
     }
 
     /// Finishes the replay by restoring the members that the log lists. In-process members died with the previous
-    /// process, so their removal is [due](GroupMachine::due) immediately.
-    pub(super) fn begin(&mut self, now: Now) {
-        for (name, metadata) in std::mem::take(&mut self.recorded) {
+    /// process, so their removal is [due](GroupStateMachine::due_groups) immediately.
+    pub(super) fn finish_replay(&mut self, now: EventTime) {
+        for (name, metadata) in std::mem::take(&mut self.replayed_classic) {
             let is_gone = |member: &MemberMetadata| member.client_host == LOCAL_HOST;
             let group = ClassicGroup::restore(&self.classic, &metadata, now, is_gone);
-            self.change(&name, |state| state.kind = Kind::Classic(Box::new(group)));
+            self.change(&name, |state| state.kind = GroupKind::Classic(Box::new(group)));
         }
         for name in self.names() {
-            self.change_modern(&name, |group| group.begin(now, |member| member.client_host == LOCAL_HOST));
+            self.change_modern(&name, |group| group.finish_replay(now, |member| member.client_host == LOCAL_HOST));
         }
     }
 
     /// Handles a classic `JoinGroup` request, creating the group if necessary.
-    pub(super) fn join(&mut self, group: &str, call: CallId, request: JoinGroup, now: Now) -> Effects {
+    pub(super) fn join(
+        &mut self,
+        group: &str,
+        request_id: RequestId,
+        request: JoinGroup,
+        now: EventTime,
+    ) -> GroupEffects {
         let config = Arc::clone(&self.classic);
         self.change(group, |group| match group.as_classic(&config) {
-            Some(group) => group.join(call, request, now),
+            Some(group) => group.join(request_id, request, now),
             None => {
-                let answers = vec![(call, Answer::Joined(Err(Refusal::InconsistentGroupProtocol)))];
-                Effects { answers, ..Effects::default() }
+                let responses = vec![(request_id, GroupResponse::Join(Err(GroupError::InconsistentGroupProtocol)))];
+                GroupEffects { responses, ..GroupEffects::default() }
             }
         })
     }
 
     /// Handles a classic `SyncGroup` request.
-    pub(super) fn sync(&mut self, group: &str, call: CallId, request: SyncGroup, now: Now) -> Effects {
-        let unknown =
-            || Effects { answers: vec![(call, Answer::Synced(Err(Refusal::UnknownMemberId)))], ..Effects::default() };
-        self.change_classic(group, |group| group.sync(call, request, now)).unwrap_or_else(unknown)
+    pub(super) fn sync(
+        &mut self,
+        group: &str,
+        request_id: RequestId,
+        request: SyncGroup,
+        now: EventTime,
+    ) -> GroupEffects {
+        let unknown = || GroupEffects {
+            responses: vec![(request_id, GroupResponse::Sync(Err(GroupError::UnknownMemberId)))],
+            ..GroupEffects::default()
+        };
+        self.change_classic(group, |group| group.sync(request_id, request, now)).unwrap_or_else(unknown)
     }
 
     /// Returns an upper bound on the size of a classic group's metadata record once it includes `assignments`.
     pub(super) fn record_len_max(&self, name: &str, assignments: &[(String, Vec<u8>)]) -> usize {
-        let Some(Kind::Classic(group)) = self.groups.get(name).map(|group| &group.kind) else { return 0 };
+        let Some(GroupKind::Classic(group)) = self.groups.get(name).map(|group| &group.kind) else { return 0 };
         let record = CoordinatorRecord::GroupMetadata { group: name.to_owned(), metadata: Some(group.metadata()) };
         record.len_max() + assignments.iter().map(|(_, assignment)| assignment.len()).sum::<usize>()
     }
 
     /// Restarts a member's session timer, in a group of either protocol.
-    pub(super) fn heartbeat(&mut self, group: &str, member: &MemberIdentity, now: Now) -> Result<(), Refusal> {
+    pub(super) fn heartbeat(&mut self, group: &str, member: &MemberIdentity, now: EventTime) -> Result<(), GroupError> {
         self.change(group, |group| match &mut group.kind {
-            Kind::Simple | Kind::Share(_) => Err(Refusal::UnknownMemberId),
-            Kind::Classic(group) => group.heartbeat(member, now),
-            Kind::Modern(group) => group.note_alive(&member.member_id, now),
+            GroupKind::Simple | GroupKind::Share(_) => Err(GroupError::UnknownMemberId),
+            GroupKind::Classic(group) => group.heartbeat(member, now),
+            GroupKind::Modern(group) => group.restart_session(&member.member_id, now),
         })
     }
 
@@ -175,45 +198,45 @@ impl GroupMachine {
         &mut self,
         group: &str,
         leaving: &[LeavingMember],
-        now: Now,
-    ) -> (Vec<Result<(), Refusal>>, Effects) {
-        let unknown = || (leaving.iter().map(|_| Err(Refusal::UnknownMemberId)).collect(), Effects::default());
+        now: EventTime,
+    ) -> (Vec<Result<(), GroupError>>, GroupEffects) {
+        let unknown = || (leaving.iter().map(|_| Err(GroupError::UnknownMemberId)).collect(), GroupEffects::default());
         self.change_classic(group, |group| group.leave(leaving, now)).unwrap_or_else(unknown)
     }
 
     /// Reports to a classic group whether the record that it requested was appended.
-    pub(super) fn written(
+    pub(super) fn on_record_written(
         &mut self,
         group: &str,
         record: &GroupMetadata,
-        outcome: Result<(), Refusal>,
-        now: Now,
-    ) -> Effects {
-        self.change_classic(group, |group| group.written(record, outcome, now)).unwrap_or_default()
+        outcome: Result<(), GroupError>,
+        now: EventTime,
+    ) -> GroupEffects {
+        self.change_classic(group, |group| group.on_record_written(record, outcome, now)).unwrap_or_default()
     }
 
     /// Runs the timers of a classic group that are due.
-    pub(super) fn expire(&mut self, group: &str, now: Now) -> Effects {
+    pub(super) fn expire(&mut self, group: &str, now: EventTime) -> GroupEffects {
         self.change_classic(group, |group| group.expire(now)).unwrap_or_default()
     }
 
     /// Closes all groups at shutdown. Returns an error response for each waiting request.
-    pub(super) fn close(&mut self) -> Vec<(CallId, Answer)> {
+    pub(super) fn close(&mut self) -> Vec<(RequestId, GroupResponse)> {
         self.deadlines.clear();
         let groups = self.groups.values_mut().filter_map(|group| match &mut group.kind {
-            Kind::Classic(group) => Some(group),
+            GroupKind::Classic(group) => Some(group),
             _ => None, // the other types never defer a response
         });
-        groups.flat_map(|group| group.close().answers).collect()
+        groups.flat_map(|group| group.close().responses).collect()
     }
 
     /// Returns the membership tombstones of `group` if it is empty and has the other protocol than a joining member.
     /// `is_modern` is whether that member uses the consumer protocol.
-    pub(super) fn make_room(&self, group: &str, is_modern: bool) -> Vec<CoordinatorRecord> {
+    pub(super) fn other_protocol_tombstones(&self, group: &str, is_modern: bool) -> Vec<CoordinatorRecord> {
         let is_other = |group: &&Group| match group.kind {
-            Kind::Simple | Kind::Share(_) => false,
-            Kind::Classic(_) => is_modern,
-            Kind::Modern(_) => !is_modern,
+            GroupKind::Simple | GroupKind::Share(_) => false,
+            GroupKind::Classic(_) => is_modern,
+            GroupKind::Modern(_) => !is_modern,
         };
         let leftover = self.groups.get(group).filter(is_other).filter(|group| group.is_empty());
         leftover.map_or_else(Vec::new, |leftover| leftover.membership_tombstones(group))
@@ -221,7 +244,7 @@ impl GroupMachine {
 
     /// Returns whether the group uses the consumer protocol (KIP-848).
     pub(super) fn is_modern(&self, group: &str) -> bool {
-        self.groups.get(group).is_some_and(|group| matches!(group.kind, Kind::Modern(_)))
+        self.groups.get(group).is_some_and(|group| matches!(group.kind, GroupKind::Modern(_)))
     }
 
     /// Handles a KIP-848 heartbeat. Returns the records to write and the response.
@@ -230,11 +253,11 @@ impl GroupMachine {
         name: &str,
         request: &ConsumerHeartbeat,
         topics: &dyn TopicsImage,
-        now: Now,
-    ) -> Result<(Vec<CoordinatorRecord>, HeartbeatAnswer), Refusal> {
+        now: EventTime,
+    ) -> Result<(Vec<CoordinatorRecord>, ConsumerHeartbeatResponse), GroupError> {
         let config = Arc::clone(&self.modern);
         self.change(name, |group| {
-            let group = group.as_modern(name, &config).ok_or(Refusal::GroupIdNotFound)?;
+            let group = group.as_modern(name, &config).ok_or(GroupError::GroupIdNotFound)?;
             group.heartbeat(request, topics, now)
         })
     }
@@ -245,13 +268,13 @@ impl GroupMachine {
             return T::default();
         }
         self.change(name, |group| match &mut group.kind {
-            Kind::Modern(group) => change(group),
+            GroupKind::Modern(group) => change(group),
             _ => T::default(),
         })
     }
 
     /// Returns the names of the groups whose timers are due at `now`.
-    pub(super) fn due(&self, now: Instant) -> Vec<String> {
+    pub(super) fn due_groups(&self, now: Instant) -> Vec<String> {
         self.deadlines.iter().take_while(|(deadline, _)| *deadline <= now).map(|(_, group)| group.clone()).collect()
     }
 
@@ -261,9 +284,9 @@ impl GroupMachine {
     }
 
     fn change_classic<T>(&mut self, name: &str, change: impl FnOnce(&mut ClassicGroup) -> T) -> Option<T> {
-        self.groups.get(name).filter(|group| matches!(group.kind, Kind::Classic(_)))?;
+        self.groups.get(name).filter(|group| matches!(group.kind, GroupKind::Classic(_)))?;
         self.change(name, |group| match &mut group.kind {
-            Kind::Classic(group) => Some(change(group)),
+            GroupKind::Classic(group) => Some(change(group)),
             _ => None,
         })
     }
@@ -276,11 +299,11 @@ impl GroupMachine {
         }
         let group = self.groups.get_mut(name).expect("the group was inserted above");
         let outcome = change(group);
-        if matches!(&group.kind, Kind::Modern(group) if group.is_unknown()) {
-            group.kind = Kind::Simple;
+        if matches!(&group.kind, GroupKind::Modern(group) if group.has_no_records()) {
+            group.kind = GroupKind::Simple;
         }
-        let is_unknown = group.is_unknown();
-        let deadline = group.next_deadline().filter(|_| !is_unknown);
+        let has_no_state = group.has_no_state();
+        let deadline = group.next_deadline().filter(|_| !has_no_state);
         if deadline != group.deadline {
             if let Some(former) = group.deadline {
                 self.deadlines.remove(&(former, name.to_owned()));
@@ -288,8 +311,8 @@ impl GroupMachine {
             self.deadlines.extend(deadline.map(|deadline| (deadline, name.to_owned())));
             group.deadline = deadline;
         }
-        if is_unknown && let Some(group) = self.groups.remove(name) {
-            group.subscribed.keys().for_each(|wish| self.subscribers.remove(wish, name));
+        if has_no_state && let Some(group) = self.groups.remove(name) {
+            group.subscribed.keys().for_each(|subscription| self.subscribed_topics.remove(subscription, name));
         }
         outcome
     }
@@ -302,8 +325,8 @@ impl GroupMachine {
         member: Option<&MemberIdentity>,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
         topics: &dyn TopicsImage,
-        now: Now,
-    ) -> Result<Vec<CoordinatorRecord>, Refusal> {
+        now: EventTime,
+    ) -> Result<Vec<CoordinatorRecord>, GroupError> {
         self.change(group, |group| group.check_commit(member, offsets, topics, now))?;
         self.commit_records(group, offsets, now)
     }
@@ -313,57 +336,59 @@ impl GroupMachine {
         &self,
         group: &str,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
-        now: Now,
-    ) -> Result<Vec<CoordinatorRecord>, Refusal> {
+        now: EventTime,
+    ) -> Result<Vec<CoordinatorRecord>, GroupError> {
         let len_max = self.settings.get_offset_metadata_max_bytes().min(STRING_LEN_MAX); // the record format's limit
         let records =
             offsets.iter().map(|(partition, offset)| commit_record(group, partition, offset, len_max, now.timestamp));
-        records.collect::<Result<_, _>>().map_err(Refusal::Unwritten)
+        records.collect::<Result<_, _>>().map_err(GroupError::Unwritten)
     }
 
     /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern with a topics
     /// version. Both the group and the entry end up with the earlier version.
-    pub(super) fn share_subscribed(&mut self, name: &str, wishes: &mut [(Arc<str>, u64)]) {
+    pub(super) fn merge_subscriptions(&mut self, name: &str, subscriptions: &mut [(Arc<str>, u64)]) {
         let Some(group) = self.groups.get_mut(name) else { return };
-        for (wish, since) in wishes.iter_mut() {
-            let first = group.subscribed.entry(Arc::clone(wish)).or_insert_with(|| {
-                self.subscribers.add(wish, name);
+        for (subscription, since) in subscriptions.iter_mut() {
+            let first = group.subscribed.entry(Arc::clone(subscription)).or_insert_with(|| {
+                self.subscribed_topics.add(subscription, name);
                 *since
             });
             *first = (*first).min(*since);
             *since = *first;
         }
-        if group.subscribed.len() <= wishes.len() {
+        if group.subscribed.len() <= subscriptions.len() {
             return;
         }
         // The group has further entries. They belong to other members, or are stale and can be dropped.
         let Some(in_use) = group.topics_in_use() else { return };
-        let wanted: HashSet<_> = wishes.iter().map(|(wish, _)| &**wish).collect();
-        group.subscribed.retain(|wish, _| {
-            let stays = is_pattern(wish) || wanted.contains(&**wish) || in_use.contains(&**wish);
+        let current: HashSet<_> = subscriptions.iter().map(|(subscription, _)| &**subscription).collect();
+        group.subscribed.retain(|subscription, _| {
+            let stays =
+                is_pattern(subscription) || current.contains(&**subscription) || in_use.contains(&**subscription);
             if !stays {
-                self.subscribers.remove(wish, name);
+                self.subscribed_topics.remove(subscription, name);
             }
             stays
         });
     }
 
     /// Returns the subscription entries of any group that select `topic`: its name, and the patterns that match it.
-    pub(super) fn wishes_for(&self, topic: &str) -> Vec<String> {
-        let is_for = |wish: &&str| *wish == topic || is_pattern_of(wish, topic);
-        self.subscribers.topics().filter(is_for).map(str::to_owned).collect()
+    pub(super) fn subscriptions_matching(&self, topic: &str) -> Vec<String> {
+        let is_for = |subscription: &&str| *subscription == topic || pattern_matches(subscription, topic);
+        self.subscribed_topics.topics().filter(is_for).map(str::to_owned).collect()
     }
 
     /// Returns the groups that have any of these subscription entries, sorted by name.
-    pub(super) fn subscribers_of(&self, wishes: &[String]) -> Vec<String> {
-        let groups: BTreeSet<_> = wishes.iter().flat_map(|wish| self.subscribers.of(wish)).collect();
+    pub(super) fn subscribers_of(&self, subscriptions: &[String]) -> Vec<String> {
+        let groups: BTreeSet<_> =
+            subscriptions.iter().flat_map(|subscription| self.subscribed_topics.groups_of(subscription)).collect();
         groups.into_iter().map(str::to_owned).collect()
     }
 
     /// Returns the earliest topics version since which `group` has had any of these subscription entries.
-    pub(super) fn subscribed_since(&self, group: &str, wishes: &[String]) -> Option<u64> {
+    pub(super) fn subscribed_since(&self, group: &str, subscriptions: &[String]) -> Option<u64> {
         let subscribed = &self.groups.get(group)?.subscribed;
-        wishes.iter().filter_map(|wish| subscribed.get(wish.as_str())).min().copied()
+        subscriptions.iter().filter_map(|subscription| subscribed.get(subscription.as_str())).min().copied()
     }
 
     /// Returns a group's committed offset for a partition.
@@ -386,21 +411,21 @@ impl GroupMachine {
     /// Accounts for the offsets `deleted` from the start of a partition. Returns each group that had not read some of
     /// them, with the count. `unread_by_group` has the unread ranges of groups with a consumer on the partition; those
     /// groups need no committed offset to be counted.
-    pub(super) fn note_deleted(
+    pub(super) fn count_unread_deletions(
         &mut self,
         partition: &TopicPartition,
         deleted: &Range<Offset>,
-        by_mark: &Unread,
+        unread_by_group: &UnreadRanges,
     ) -> Vec<(String, u64)> {
-        let GroupMachine { groups, readers, .. } = self;
-        let others = readers.of(partition.topic()).filter(|name| !by_mark.contains_key(*name));
+        let GroupStateMachine { groups, committed_topics, .. } = self;
+        let others = committed_topics.groups_of(partition.topic()).filter(|name| !unread_by_group.contains_key(*name));
         let others = others.filter(|name| groups.get(*name).is_some_and(|group| group.offsets.contains_key(partition)));
         let others: Vec<_> = others.map(|name| (name, std::slice::from_ref(deleted))).collect();
-        let unread = by_mark.iter().map(|(name, unread)| (&**name, unread.as_slice())).chain(others);
+        let unread = unread_by_group.iter().map(|(name, unread)| (&**name, unread.as_slice())).chain(others);
         let count = |(name, unread): (&str, &[Range<Offset>])| {
             let count = match groups.get_mut(name) {
-                Some(group) => group.note_deleted(partition, unread),
-                None => unread.iter().map(|unread| len(unread, 0)).sum(),
+                Some(group) => group.count_unread_deletions(partition, unread),
+                None => unread.iter().map(|unread| count_offsets_from(unread, 0)).sum(),
             };
             (name.to_owned(), count)
         };
@@ -409,46 +434,56 @@ impl GroupMachine {
 
     /// Returns tombstones for all committed offsets of `topic`, by group. This includes commits that have not taken
     /// effect yet, and failed commits that may still be in the log.
-    pub(super) fn tombstones(&self, topic: &str, unsettled: &Unsettled) -> BTreeMap<String, Vec<CoordinatorRecord>> {
-        let stored = self.readers.of(topic).filter_map(|name| Some((name, self.groups.get(name)?)));
+    pub(super) fn topic_tombstones(
+        &self,
+        topic: &str,
+        pending_commits: &UnappliedCommits,
+    ) -> BTreeMap<String, Vec<CoordinatorRecord>> {
+        let stored = self.committed_topics.groups_of(topic).filter_map(|name| Some((name, self.groups.get(name)?)));
         let stored = stored.flat_map(|(name, group)| group.offsets.keys().map(move |key| (name, key.clone())));
         let keys: BTreeSet<_> =
-            stored.chain(unsettled.keys()).filter(|(_, partition)| partition.topic() == topic).collect();
-        let mut tombstones: BTreeMap<String, Vec<_>> = BTreeMap::new();
+            stored.chain(pending_commits.keys()).filter(|(_, partition)| partition.topic() == topic).collect();
+        let mut topic_tombstones: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for (group, partition) in keys {
-            tombstones.entry(group.to_owned()).or_default().push(offset_record(group, &partition, None));
+            topic_tombstones.entry(group.to_owned()).or_default().push(offset_record(group, &partition, None));
         }
-        tombstones
+        topic_tombstones
     }
 
     /// Returns the tombstones that delete a group: first for its offsets, including pending commits, and then for its
     /// membership.
-    pub(super) fn delete(&self, name: &str, unsettled: &Unsettled) -> Result<Vec<CoordinatorRecord>, Error> {
+    pub(super) fn group_tombstones(
+        &self,
+        name: &str,
+        pending_commits: &UnappliedCommits,
+    ) -> Result<Vec<CoordinatorRecord>, Error> {
         let group = self.groups.get(name);
         if group.is_some_and(|group| !group.is_empty()) {
             return Err(Error::new(ErrorKind::NonEmptyGroup { group: name.to_owned() }));
         }
         let stored = group.into_iter().flat_map(|group| group.offsets.keys().cloned());
-        let unsettled = unsettled.keys().filter(|(group, _)| *group == name).map(|(_, partition)| partition);
-        let partitions: BTreeSet<_> = stored.chain(unsettled).collect();
-        let tombstones = partitions.iter().map(|partition| offset_record(name, partition, None));
-        let records: Vec<_> =
-            tombstones.chain(group.map(|group| group.membership_tombstones(name)).into_iter().flatten()).collect();
+        let pending_commits =
+            pending_commits.keys().filter(|(group, _)| *group == name).map(|(_, partition)| partition);
+        let partitions: BTreeSet<_> = stored.chain(pending_commits).collect();
+        let topic_tombstones = partitions.iter().map(|partition| offset_record(name, partition, None));
+        let records: Vec<_> = topic_tombstones
+            .chain(group.map(|group| group.membership_tombstones(name)).into_iter().flatten())
+            .collect();
         if records.is_empty() {
             return Err(Error::new(ErrorKind::GroupIdNotFound { group: name.to_owned() }));
         }
         Ok(records)
     }
 
-    /// Returns tombstones for a group's offsets that have expired at `now`. See [`Group::over`].
-    pub(super) fn over(&self, name: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
-        self.groups.get(name).map_or_else(Vec::new, |group| group.over(name, now, retention))
+    /// Returns tombstones for a group's offsets that have expired at `now`. See [`Group::expiry_tombstones`].
+    pub(super) fn expiry_tombstones(&self, name: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
+        self.groups.get(name).map_or_else(Vec::new, |group| group.expiry_tombstones(name, now, retention))
     }
 
     /// Returns records that lower each committed offset past the log end to the log end. After a partition has lost its
     /// tail, the group would otherwise skip the records appended next. Offsets stay unchanged where `log_end` returns
     /// `None`.
-    pub(super) fn clamp(
+    pub(super) fn clamp_records(
         &self,
         log_end: impl Fn(&TopicPartition) -> Option<Offset>,
         now: Timestamp,

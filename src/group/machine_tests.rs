@@ -10,35 +10,35 @@ use crate::clock::{Clock, SystemClock};
 const RETENTION: Duration = Duration::from_millis(800);
 
 /// A test harness for the group state machine, with fake topics and a fake clock.
-struct World {
-    machine: GroupMachine,
-    unsettled: Unsettled,
+struct TestMachine {
+    machine: GroupStateMachine,
+    unsettled: UnappliedCommits,
     topics: TestTopics,
     start: Instant,
 }
 
-impl World {
+impl TestMachine {
     fn new() -> Self {
         let settings = BrokerConfig::new();
-        let (machine, topics) = (GroupMachine::new(settings), TestTopics::new(&[("t", 2)]));
-        World { machine, unsettled: Unsettled::default(), topics, start: SystemClock.instant() }
+        let (machine, topics) = (GroupStateMachine::new(settings), TestTopics::new(&[("t", 2)]));
+        TestMachine { machine, unsettled: UnappliedCommits::default(), topics, start: SystemClock.instant() }
     }
 
-    fn at(&self, timestamp: Timestamp) -> Now {
-        Now { instant: self.start + Duration::from_millis(timestamp as u64), timestamp }
+    fn at(&self, timestamp: Timestamp) -> EventTime {
+        EventTime { instant: self.start + Duration::from_millis(timestamp as u64), timestamp }
     }
 
     /// Joins and syncs a classic member of group `g`, and applies the resulting record.
-    fn enter(&mut self, id: &str, topic: &str, now: Timestamp) -> MemberIdentity {
+    fn join_and_sync(&mut self, id: &str, topic: &str, now: Timestamp) -> MemberIdentity {
         let now = self.at(now);
         let topics = vec![topic.into()];
         let subscription =
             Subscription { topics, user_data: None, owned_partitions: Vec::new(), generation: None, rack: None };
         let request = JoinGroup {
             member_id: None,
-            fresh_id: id.to_owned(),
+            new_member_id: id.to_owned(),
             requires_known_member_id: false,
-            understands_skipping: false,
+            supports_skip_assignment: false,
             instance_id: None,
             client_id: String::new(),
             client_host: String::new(),
@@ -47,8 +47,8 @@ impl World {
             protocol_type: PROTOCOL_TYPE.to_owned(),
             protocols: vec![Protocol { name: "range".to_owned(), metadata: subscription.encode().unwrap() }],
         };
-        let mut effects = self.machine.join("g", CallId(0), request, now);
-        let Some((_, Answer::Joined(Ok(joined)))) = effects.answers.pop() else { panic!("{effects:?}") };
+        let mut effects = self.machine.join("g", RequestId(0), request, now);
+        let Some((_, GroupResponse::Join(Ok(joined)))) = effects.responses.pop() else { panic!("{effects:?}") };
         let member = MemberIdentity { member_id: id.to_owned(), instance_id: None, generation: joined.generation };
         let request = SyncGroup {
             member: member.clone(),
@@ -56,7 +56,7 @@ impl World {
             protocol: None,
             assignments: vec![(id.to_owned(), Vec::new())],
         };
-        let effects = self.machine.sync("g", CallId(1), request, now);
+        let effects = self.machine.sync("g", RequestId(1), request, now);
         self.record(effects, now);
         member
     }
@@ -69,13 +69,13 @@ impl World {
         self.record(effects, now);
     }
 
-    fn record(&mut self, mut effects: Effects, now: Now) {
+    fn record(&mut self, mut effects: GroupEffects, now: EventTime) {
         while let Some(record) = effects.record.take() {
-            effects = self.machine.written("g", &record, Ok(()), now);
+            effects = self.machine.on_record_written("g", &record, Ok(()), now);
         }
     }
 
-    fn commit(&mut self, member: Option<&MemberIdentity>, number: i32, now: Timestamp) -> Result<(), Refusal> {
+    fn commit(&mut self, member: Option<&MemberIdentity>, number: i32, now: Timestamp) -> Result<(), GroupError> {
         let records = self.machine.commit("g", member, &[(partition(number), 7.into())], &self.topics, self.at(now))?;
         self.apply(records, now);
         Ok(())
@@ -89,17 +89,17 @@ impl World {
 
     /// Returns the partition number of each offset that has expired at `now`, and -1 for each tombstone of the group
     /// itself.
-    fn over(&self, now: Timestamp) -> Vec<i32> {
+    fn expired(&self, now: Timestamp) -> Vec<i32> {
         let number = |record| match record {
             CoordinatorRecord::OffsetCommit { partition, committed: None, .. } => partition,
             CoordinatorRecord::GroupMetadata { metadata: None, .. } | CoordinatorRecord::ConsumerGroup { .. } => -1,
             other => panic!("{other:?}"),
         };
-        self.machine.over("g", now, RETENTION).into_iter().map(number).collect()
+        self.machine.expiry_tombstones("g", now, RETENTION).into_iter().map(number).collect()
     }
 
     /// Sends a KIP-848 heartbeat in `epoch`, where 0 joins the group. Returns the member's new epoch.
-    fn speak(&mut self, id: &str, epoch: i32, host: &str, now: Timestamp) -> Result<i32, Refusal> {
+    fn consumer_heartbeat(&mut self, id: &str, epoch: i32, host: &str, now: Timestamp) -> Result<i32, GroupError> {
         let request = ConsumerHeartbeat {
             member_id: id.to_owned(),
             member_epoch: epoch,
@@ -109,20 +109,20 @@ impl World {
             client_host: host.to_owned(),
             ..ConsumerHeartbeat::default()
         };
-        let (records, answer) = self.machine.consumer_heartbeat("g", &request, &self.topics, self.at(now))?;
+        let (records, response) = self.machine.consumer_heartbeat("g", &request, &self.topics, self.at(now))?;
         self.apply(records, now);
-        Ok(answer.member_epoch)
+        Ok(response.member_epoch)
     }
 
     /// Runs the due timers of the KIP-848 group `g`.
-    fn catch_up(&mut self, now: Timestamp) {
+    fn run_due_changes(&mut self, now: Timestamp) {
         let time = self.at(now);
-        let records = self.machine.change_modern("g", |group| group.due(&self.topics, time));
+        let records = self.machine.change_modern("g", |group| group.due_records(&self.topics, time));
         self.apply(records, now);
     }
 
     fn delete(&self) -> Result<Vec<CoordinatorRecord>, Error> {
-        self.machine.delete("g", &self.unsettled)
+        self.machine.group_tombstones("g", &self.unsettled)
     }
 }
 
@@ -132,46 +132,47 @@ fn partition(number: i32) -> TopicPartition {
 
 #[test]
 fn offset_of_simple_group_expires_after_retention_from_its_commit() {
-    let mut world = World::new();
+    let mut harness = TestMachine::new();
     for (number, time) in [(2, 1000), (0, 1000), (1, 1001)] {
-        world.commit(None, number, time).unwrap();
+        harness.commit(None, number, time).unwrap();
     }
-    assert!(world.over(1799).is_empty());
-    assert_eq!(world.over(1800), [0, 2]);
-    assert_eq!(world.over(1801), [0, 1, 2]);
+    assert!(harness.expired(1799).is_empty());
+    assert_eq!(harness.expired(1800), [0, 2]);
+    assert_eq!(harness.expired(1801), [0, 1, 2]);
     assert!(
-        world.machine.over("g", Timestamp::MAX - 1, Duration::MAX).is_empty(),
+        harness.machine.expiry_tombstones("g", Timestamp::MAX - 1, Duration::MAX).is_empty(),
         "the maximum retention must never expire"
     );
 }
 
 #[test]
 fn active_group_expires_only_offsets_of_unsubscribed_topics() {
-    let mut world = World::new();
-    let member = world.enter("a", "t", 0);
-    world.commit(Some(&member), 0, 0).unwrap();
+    let mut harness = TestMachine::new();
+    let member = harness.join_and_sync("a", "t", 0);
+    harness.commit(Some(&member), 0, 0).unwrap();
     let other = TopicPartition::new("u", 5);
-    let records = world.machine.commit("g", Some(&member), &[(other, 1.into())], &world.topics, world.at(0)).unwrap();
-    world.apply(records, 0);
-    assert_eq!(world.over(9000), [5], "only the unsubscribed topic's offset must expire, not the group");
+    let records =
+        harness.machine.commit("g", Some(&member), &[(other, 1.into())], &harness.topics, harness.at(0)).unwrap();
+    harness.apply(records, 0);
+    assert_eq!(harness.expired(9000), [5], "only the unsubscribed topic's offset must expire, not the group");
 }
 
 #[test]
 fn retention_counts_from_when_the_last_member_left() {
-    let mut world = World::new();
-    let member = world.enter("a", "t", 0);
-    world.commit(Some(&member), 0, 0).unwrap();
-    world.leave(&member, 1500);
-    assert!(world.over(2299).is_empty());
-    assert_eq!(world.over(2300), [0, -1]);
-    world.commit(None, 1, 2000).unwrap();
-    assert_eq!(world.over(2300), [0], "a later commit must age from its own timestamp");
-    assert_eq!(world.over(2800), [0, 1, -1]);
+    let mut harness = TestMachine::new();
+    let member = harness.join_and_sync("a", "t", 0);
+    harness.commit(Some(&member), 0, 0).unwrap();
+    harness.leave(&member, 1500);
+    assert!(harness.expired(2299).is_empty());
+    assert_eq!(harness.expired(2300), [0, -1]);
+    harness.commit(None, 1, 2000).unwrap();
+    assert_eq!(harness.expired(2300), [0], "a later commit must age from its own timestamp");
+    assert_eq!(harness.expired(2800), [0, 1, -1]);
 }
 
 #[test]
 fn explicit_expire_timestamp_overrides_retention() {
-    let mut world = World::new();
+    let mut harness = TestMachine::new();
     for (number, expire_timestamp) in [(0, 1010), (1, 5000)] {
         let committed = CommittedOffset {
             offset: 7,
@@ -181,62 +182,62 @@ fn explicit_expire_timestamp_overrides_retention() {
             expire_timestamp: Some(expire_timestamp),
             topic_id: None,
         };
-        world.apply(vec![offset_record("g", &partition(number), Some(committed))], 0);
+        harness.apply(vec![offset_record("g", &partition(number), Some(committed))], 0);
     }
-    assert!(world.over(1009).is_empty());
-    assert_eq!(world.over(1010), [0]);
-    assert_eq!(world.over(5000), [0, 1]);
+    assert!(harness.expired(1009).is_empty());
+    assert_eq!(harness.expired(1010), [0]);
+    assert_eq!(harness.expired(5000), [0, 1]);
 }
 
 #[test]
 fn only_members_can_commit_to_a_non_empty_group() {
-    let mut world = World::new();
-    let member = world.enter("a", "t", 0);
-    world.commit(Some(&member), 0, 1).unwrap();
-    let stranger = MemberIdentity { member_id: "b".to_owned(), ..member.clone() };
-    for other in [None, Some(&stranger)] {
-        assert!(matches!(world.commit(other, 0, 2), Err(Refusal::UnknownMemberId)), "{other:?}");
+    let mut harness = TestMachine::new();
+    let member = harness.join_and_sync("a", "t", 0);
+    harness.commit(Some(&member), 0, 1).unwrap();
+    let non_member = MemberIdentity { member_id: "b".to_owned(), ..member.clone() };
+    for other in [None, Some(&non_member)] {
+        assert!(matches!(harness.commit(other, 0, 2), Err(GroupError::UnknownMemberId)), "{other:?}");
     }
-    world.leave(&member, 3);
-    assert!(world.commit(Some(&member), 0, 4).is_err(), "a member that has left must not commit");
-    world.commit(None, 0, 5).unwrap();
+    harness.leave(&member, 3);
+    assert!(harness.commit(Some(&member), 0, 4).is_err(), "a member that has left must not commit");
+    harness.commit(None, 0, 5).unwrap();
 }
 
 #[test]
 fn one_invalid_offset_rejects_the_whole_commit() {
-    let mut world = World::new();
+    let mut harness = TestMachine::new();
     let good = (partition(0), OffsetAndMetadata::new(1));
     let negative = (partition(0), OffsetAndMetadata::new(-1));
     let long = (partition(0), OffsetAndMetadata::new(1).with_metadata("x".repeat(4097)));
-    let now = world.at(0);
-    assert!(world.machine.commit("g", None, &[good.clone(), negative], &world.topics, now).is_err());
-    assert!(world.machine.commit("g", None, &[good, long], &world.topics, now).is_err());
-    assert!(world.machine.names().is_empty(), "a rejected commit must not create the group");
+    let now = harness.at(0);
+    assert!(harness.machine.commit("g", None, &[good.clone(), negative], &harness.topics, now).is_err());
+    assert!(harness.machine.commit("g", None, &[good, long], &harness.topics, now).is_err());
+    assert!(harness.machine.names().is_empty(), "a rejected commit must not create the group");
 }
 
 #[test]
 fn only_an_empty_group_can_be_deleted_and_it_leaves_no_state() {
-    let mut world = World::new();
-    let unknown = |world: &World| {
-        let error = world.delete().unwrap_err();
+    let mut harness = TestMachine::new();
+    let unknown = |harness: &TestMachine| {
+        let error = harness.delete().unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::GroupIdNotFound { group: "g".to_owned() });
     };
-    unknown(&world);
-    let member = world.enter("a", "t", 0);
-    world.commit(Some(&member), 0, 0).unwrap();
-    world.commit(Some(&member), 1, 0).unwrap();
-    assert_eq!(world.delete().unwrap_err().kind(), &ErrorKind::NonEmptyGroup { group: "g".to_owned() });
-    world.leave(&member, 1);
-    let records = world.delete().unwrap();
+    unknown(&harness);
+    let member = harness.join_and_sync("a", "t", 0);
+    harness.commit(Some(&member), 0, 0).unwrap();
+    harness.commit(Some(&member), 1, 0).unwrap();
+    assert_eq!(harness.delete().unwrap_err().kind(), &ErrorKind::NonEmptyGroup { group: "g".to_owned() });
+    harness.leave(&member, 1);
+    let records = harness.delete().unwrap();
     assert_eq!(records.len(), 3, "{records:?}");
-    world.apply(records, 1);
-    unknown(&world);
-    assert!(world.machine.groups.is_empty() && world.machine.deadlines.is_empty());
+    harness.apply(records, 1);
+    unknown(&harness);
+    assert!(harness.machine.groups.is_empty() && harness.machine.deadlines.is_empty());
 }
 
 #[test]
 fn restart_removes_in_process_classic_members_but_keeps_remote_ones() {
-    for (host, is_there) in [(LOCAL_HOST, false), ("/10.0.0.7", true)] {
+    for (host, is_kept) in [(LOCAL_HOST, false), ("/10.0.0.7", true)] {
         let member = MemberMetadata {
             member_id: "a".to_owned(),
             instance_id: None,
@@ -255,71 +256,80 @@ fn restart_removes_in_process_classic_members_but_keeps_remote_ones() {
             state_timestamp: Some(0),
             members: vec![member],
         };
-        let mut world = World::new();
-        world.apply(vec![CoordinatorRecord::GroupMetadata { group: "g".to_owned(), metadata: Some(metadata) }], 0);
-        let now = world.at(5);
-        world.machine.begin(now);
-        assert_eq!(world.machine.due(now.instant), if is_there { [].as_slice() } else { &["g"] });
-        let effects = world.machine.expire("g", now);
-        world.record(effects, now);
-        assert_eq!(world.delete().is_err(), is_there, "{host}");
+        let mut harness = TestMachine::new();
+        harness.apply(vec![CoordinatorRecord::GroupMetadata { group: "g".to_owned(), metadata: Some(metadata) }], 0);
+        let now = harness.at(5);
+        harness.machine.finish_replay(now);
+        assert_eq!(harness.machine.due_groups(now.instant), if is_kept { [].as_slice() } else { &["g"] });
+        let effects = harness.machine.expire("g", now);
+        harness.record(effects, now);
+        assert_eq!(harness.delete().is_err(), is_kept, "{host}");
     }
 }
 
 #[test]
 fn only_offsets_past_the_log_end_are_clamped() {
-    let mut world = World::new();
-    world.commit(None, 0, 0).unwrap();
-    assert!(world.machine.clamp(|_| Some(7), 0).is_empty());
-    assert!(world.machine.clamp(|_| None, 0).is_empty(), "offsets of a missing partition must not be clamped");
-    let records = world.machine.clamp(|_| Some(4), 0);
+    let mut harness = TestMachine::new();
+    harness.commit(None, 0, 0).unwrap();
+    assert!(harness.machine.clamp_records(|_| Some(7), 0).is_empty());
+    assert!(
+        harness.machine.clamp_records(|_| None, 0).is_empty(),
+        "offsets of a missing partition must not be clamped"
+    );
+    let records = harness.machine.clamp_records(|_| Some(4), 0);
     assert_eq!(records.len(), 1);
-    world.apply(records.into_iter().map(|(_, record)| record).collect(), 0);
-    assert_eq!(world.machine.committed("g", &partition(0)).unwrap().offset(), 4);
+    harness.apply(records.into_iter().map(|(_, record)| record).collect(), 0);
+    assert_eq!(harness.machine.committed("g", &partition(0)).unwrap().offset(), 4);
 }
 
 #[test]
 fn restart_removes_in_process_consumer_protocol_members_but_keeps_remote_ones() {
-    for (host, is_there) in [(LOCAL_HOST, false), ("/10.0.0.7", true)] {
-        let mut world = World::new();
-        let epoch = world.speak("a", 0, host, 0).unwrap();
-        world.machine.begin(world.at(5));
-        world.catch_up(5);
-        assert_eq!(world.delete().is_err(), is_there, "{host}");
-        assert_eq!(world.speak("a", epoch, host, 6).is_ok(), is_there, "{host}");
+    for (host, is_kept) in [(LOCAL_HOST, false), ("/10.0.0.7", true)] {
+        let mut harness = TestMachine::new();
+        let epoch = harness.consumer_heartbeat("a", 0, host, 0).unwrap();
+        harness.machine.finish_replay(harness.at(5));
+        harness.run_due_changes(5);
+        assert_eq!(harness.delete().is_err(), is_kept, "{host}");
+        assert_eq!(harness.consumer_heartbeat("a", epoch, host, 6).is_ok(), is_kept, "{host}");
     }
 }
 
 #[test]
 fn consumer_protocol_offsets_age_from_when_the_last_member_left() {
-    let mut world = World::new();
-    let epoch = world.speak("a", 0, "", 0).unwrap();
+    let mut harness = TestMachine::new();
+    let epoch = harness.consumer_heartbeat("a", 0, "", 0).unwrap();
     let member = MemberIdentity { member_id: "a".to_owned(), instance_id: None, generation: epoch };
-    world.commit(Some(&member), 0, 1000).unwrap();
-    assert!(world.over(9000).is_empty(), "offsets of a subscribed topic must not expire");
+    harness.commit(Some(&member), 0, 1000).unwrap();
+    assert!(harness.expired(9000).is_empty(), "offsets of a subscribed topic must not expire");
     let late = MemberIdentity { generation: epoch + 1, ..member.clone() };
-    assert!(matches!(world.commit(Some(&late), 0, 1000), Err(Refusal::StaleMemberEpoch)));
-    assert!(matches!(world.commit(None, 0, 1000), Err(Refusal::UnknownMemberId)));
-    let now = world.at(1500);
-    let records = world.machine.change_modern("g", |group| group.remove(&["a".to_owned()], &world.topics, now));
-    world.apply(records, 1500);
-    assert!(world.over(2299).is_empty());
-    assert_eq!(world.over(2300), [0, -1, -1], "the group's own records must expire with its last offset");
+    assert!(matches!(harness.commit(Some(&late), 0, 1000), Err(GroupError::StaleMemberEpoch)));
+    assert!(matches!(harness.commit(None, 0, 1000), Err(GroupError::UnknownMemberId)));
+    let now = harness.at(1500);
+    let records = harness.machine.change_modern("g", |group| group.remove(&["a".to_owned()], &harness.topics, now));
+    harness.apply(records, 1500);
+    assert!(harness.expired(2299).is_empty());
+    assert_eq!(harness.expired(2300), [0, -1, -1], "the group's own records must expire with its last offset");
 }
 
 #[test]
 fn group_changes_protocol_only_when_empty_and_after_tombstones() {
-    let mut world = World::new();
-    let member = world.enter("a", "t", 0);
-    assert!(matches!(world.speak("b", 0, "", 1), Err(Refusal::GroupIdNotFound)));
-    assert!(world.machine.make_room("g", true).is_empty(), "a group with members must keep its protocol");
-    world.leave(&member, 2);
+    let mut harness = TestMachine::new();
+    let member = harness.join_and_sync("a", "t", 0);
+    assert!(matches!(harness.consumer_heartbeat("b", 0, "", 1), Err(GroupError::GroupIdNotFound)));
     assert!(
-        matches!(world.speak("b", 0, "", 3), Err(Refusal::GroupIdNotFound)),
+        harness.machine.other_protocol_tombstones("g", true).is_empty(),
+        "a group with members must keep its protocol"
+    );
+    harness.leave(&member, 2);
+    assert!(
+        matches!(harness.consumer_heartbeat("b", 0, "", 3), Err(GroupError::GroupIdNotFound)),
         "the group is still classic until its tombstone is written"
     );
-    let records = world.machine.make_room("g", true);
-    world.apply(records, 4);
-    world.speak("b", 0, "", 5).unwrap();
-    assert!(world.machine.make_room("g", true).is_empty() && world.machine.make_room("g", false).is_empty());
+    let records = harness.machine.other_protocol_tombstones("g", true);
+    harness.apply(records, 4);
+    harness.consumer_heartbeat("b", 0, "", 5).unwrap();
+    assert!(
+        harness.machine.other_protocol_tombstones("g", true).is_empty()
+            && harness.machine.other_protocol_tombstones("g", false).is_empty()
+    );
 }

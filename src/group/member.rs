@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::coordinator::Coordinator;
-use super::event::{Answer, ConsumerHeartbeat, JoinGroup, Joined, MemberIdentity, Protocol, Refusal, SyncGroup};
+use super::coordinator::GroupCoordinator;
+use super::event::{
+    ConsumerHeartbeat, GroupError, GroupResponse, JoinGroup, JoinGroupResponse, MemberIdentity, Protocol, SyncGroup,
+};
 use super::record::TopicIdPartition;
 use crate::client::OffsetAndMetadata;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
@@ -38,35 +40,35 @@ pub(crate) struct MemberSettings {
 /// An in-process consumer's handle to its group, whether or not it has joined yet. Dropping it leaves the group
 /// immediately, also during a panic.
 #[derive(Debug)]
-pub(crate) struct Member {
-    coordinator: Arc<Coordinator>,
-    link: Arc<Link>,
+pub(crate) struct LocalMember {
+    coordinator: Arc<GroupCoordinator>,
+    link: Arc<MemberLink>,
     /// The member id for the consumer protocol, which stays the same for the member's lifetime (KIP-1082).
     own_id: String,
 }
 
 /// The state that an in-process member shares with the coordinator.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct MemberLink {
     pub(super) settings: MemberSettings,
     /// Woken when the member must act or a response arrives.
     pub(super) waiter: Arc<Waiter>,
     /// Whether the member must check its group's state. The coordinator sets it and the member clears it. Reading a
     /// stale `false` is harmless, because a wake-up follows each store.
-    is_wanted: AtomicBool,
+    is_notified: AtomicBool,
     /// The time of the member's entry in the coordinator's schedule of checks. Changed only under that schedule's lock.
-    pub(super) look_at: Mutex<Option<Instant>>,
-    state: Mutex<LinkState>,
+    pub(super) next_check: Mutex<Option<Instant>>,
+    state: Mutex<MemberLinkState>,
 }
 
 #[derive(Debug)]
-struct LinkState {
+struct MemberLinkState {
     /// `None` if the member has not joined, or is no longer in the group.
     identity: Option<MemberIdentity>,
     /// The member id used for the first join, until the response arrives.
     joining_id: Option<String>,
     /// Whether the timer sends heartbeats for the member. True from a join response until the next join request.
-    is_beating: bool,
+    sends_heartbeats: bool,
     heartbeat_interval: Duration,
     next_heartbeat: Instant,
     /// The number of heartbeats sent, and the time of the last one.
@@ -75,41 +77,41 @@ struct LinkState {
     poll_deadline: Instant,
 }
 
-impl LinkState {
-    fn note_heartbeat(&mut self, now: Instant) {
+impl MemberLinkState {
+    fn record_heartbeat(&mut self, now: Instant) {
         self.heartbeats = (self.heartbeats.0 + 1, Some(now));
     }
 }
 
 /// A slot for the response to a classic join or sync request, which may be filled later.
 #[derive(Debug)]
-pub(crate) struct Call {
-    answer: Mutex<Option<Answer>>,
+pub(crate) struct PendingResponse {
+    response: Mutex<Option<GroupResponse>>,
     /// Woken when the response arrives.
     waiter: Arc<Waiter>,
     /// The requesting member, if it is in this process.
-    pub(super) link: Option<Arc<Link>>,
+    pub(super) link: Option<Arc<MemberLink>>,
 }
 
-impl Call {
-    pub(super) fn new(waiter: &Arc<Waiter>, link: Option<&Arc<Link>>) -> Arc<Self> {
-        Arc::new(Call { answer: Mutex::new(None), waiter: Arc::clone(waiter), link: link.cloned() })
+impl PendingResponse {
+    pub(super) fn new(waiter: &Arc<Waiter>, link: Option<&Arc<MemberLink>>) -> Arc<Self> {
+        Arc::new(PendingResponse { response: Mutex::new(None), waiter: Arc::clone(waiter), link: link.cloned() })
     }
 
-    pub(super) fn settle(&self, answer: Answer) {
-        *self.answer.lock() = Some(answer);
-        self.waiter.wake_among_others();
+    pub(super) fn complete(&self, response: GroupResponse) {
+        *self.response.lock() = Some(response);
+        self.waiter.wake_catching_panic();
     }
 
     /// Takes the response if it has arrived. Later calls return `None`.
-    pub(crate) fn take(&self) -> Option<Answer> {
-        self.answer.lock().take()
+    pub(crate) fn take(&self) -> Option<GroupResponse> {
+        self.response.lock().take()
     }
 }
 
 /// The action that the coordinator's timer must take for an in-process member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum MemberTimerAction {
     Nothing,
     Heartbeat(MemberIdentity),
     /// Remove the member, because it has exceeded `max.poll.interval.ms`.
@@ -118,31 +120,33 @@ pub(super) enum Due {
 
 /// The maximum time by which a heartbeat is sent early, so that the heartbeats of many members are batched. A wake-up
 /// of the timer costs more than a heartbeat.
-pub(super) const EARLY_MAX: Duration = Duration::from_millis(50);
+pub(super) const HEARTBEAT_SLACK: Duration = Duration::from_millis(50);
 
-impl Link {
+impl MemberLink {
     /// Returns the action that is due at `now` and the time of the next check. The state is updated as if the action
     /// had been performed.
-    pub(super) fn take_due(&self, now: Instant) -> (Due, Option<Instant>) {
+    pub(super) fn take_due(&self, now: Instant) -> (MemberTimerAction, Option<Instant>) {
         let mut state = self.state.lock();
-        let Some(identity) = state.identity.clone().filter(|_| state.is_beating) else { return (Due::Nothing, None) };
+        let Some(identity) = state.identity.clone().filter(|_| state.sends_heartbeats) else {
+            return (MemberTimerAction::Nothing, None);
+        };
         if state.poll_deadline <= now {
             state.identity = None;
-            state.is_beating = false;
-            return (Due::Eviction(identity), None);
+            state.sends_heartbeats = false;
+            return (MemberTimerAction::Eviction(identity), None);
         }
-        let mut due = Due::Nothing;
-        if state.next_heartbeat <= now + EARLY_MAX.min(state.heartbeat_interval / 32) {
+        let mut due = MemberTimerAction::Nothing;
+        if state.next_heartbeat <= now + HEARTBEAT_SLACK.min(state.heartbeat_interval / 32) {
             state.next_heartbeat = now + state.heartbeat_interval;
-            state.note_heartbeat(now);
-            due = Due::Heartbeat(identity);
+            state.record_heartbeat(now);
+            due = MemberTimerAction::Heartbeat(identity);
         }
         (due, Some(state.next_heartbeat.min(state.poll_deadline)))
     }
 
     /// Stores the member's new generation and starts its heartbeats, even if the consumer's thread is busy until its
     /// next poll. Returns the time of the first check, or `None` if the member has left meanwhile.
-    pub(super) fn note_joined(&self, joined: &Joined, now: Instant) -> Option<Instant> {
+    pub(super) fn on_joined(&self, joined: &JoinGroupResponse, now: Instant) -> Option<Instant> {
         let mut state = self.state.lock();
         let known = state.identity.as_ref().map(|identity| &identity.member_id);
         if known.or(state.joining_id.as_ref()) != Some(&joined.member_id) {
@@ -154,47 +158,47 @@ impl Link {
             generation: joined.generation,
         });
         state.joining_id = None;
-        state.is_beating = true;
+        state.sends_heartbeats = true;
         state.next_heartbeat = now + self.settings.heartbeat_interval;
         Some(state.next_heartbeat.min(state.poll_deadline))
     }
 
     /// Flags the member to check its group's state, and wakes it.
-    pub(super) fn want(&self) {
-        self.is_wanted.store(true, Ordering::Release);
-        self.waiter.wake_among_others();
+    pub(super) fn notify(&self) {
+        self.is_notified.store(true, Ordering::Release);
+        self.waiter.wake_catching_panic();
     }
 }
 
-impl Member {
+impl LocalMember {
     pub(super) fn new(
-        coordinator: &Arc<Coordinator>,
+        coordinator: &Arc<GroupCoordinator>,
         settings: MemberSettings,
         waiter: &Arc<Waiter>,
         now: Instant,
     ) -> Self {
-        let state = LinkState {
+        let state = MemberLinkState {
             identity: None,
             joining_id: None,
-            is_beating: false,
+            sends_heartbeats: false,
             heartbeat_interval: settings.heartbeat_interval,
             next_heartbeat: now,
             heartbeats: (0, None),
             poll_deadline: now + settings.max_poll_interval,
         };
         let own_id = fresh_member_id(&settings);
-        let link = Link {
+        let link = MemberLink {
             settings,
             waiter: Arc::clone(waiter),
-            is_wanted: AtomicBool::new(false),
-            look_at: Mutex::default(),
+            is_notified: AtomicBool::new(false),
+            next_check: Mutex::default(),
             state: Mutex::new(state),
         };
-        Member { coordinator: Arc::clone(coordinator), link: Arc::new(link), own_id }
+        LocalMember { coordinator: Arc::clone(coordinator), link: Arc::new(link), own_id }
     }
 
     /// Restarts the `max.poll.interval.ms` timer.
-    pub(crate) fn note_poll(&self, now: Instant) {
+    pub(crate) fn on_poll(&self, now: Instant) {
         self.link.state.lock().poll_deadline = now + self.link.settings.max_poll_interval;
     }
 
@@ -204,8 +208,8 @@ impl Member {
     }
 
     /// Returns whether the coordinator has notified the member since the last call, and clears that flag.
-    pub(crate) fn take_wish(&self) -> bool {
-        self.link.is_wanted.load(Ordering::Relaxed) && self.link.is_wanted.swap(false, Ordering::AcqRel)
+    pub(crate) fn take_notification(&self) -> bool {
+        self.link.is_notified.load(Ordering::Relaxed) && self.link.is_notified.swap(false, Ordering::AcqRel)
     }
 
     /// Returns the member's identity, or `None` if it has not joined or was removed from the group.
@@ -214,24 +218,24 @@ impl Member {
     }
 
     /// Returns whether the member believes that it is in the group.
-    pub(crate) fn is_in(&self) -> bool {
+    pub(crate) fn is_in_group(&self) -> bool {
         self.link.state.lock().identity.is_some()
     }
 
     /// Stops heartbeats and clears the member's identity. With `keeps_id`, only the generation is cleared.
     pub(crate) fn reset(&self, keeps_id: bool) {
         let mut state = self.link.state.lock();
-        state.is_beating = false;
+        state.sends_heartbeats = false;
         state.identity =
             state.identity.take().filter(|_| keeps_id).map(|identity| MemberIdentity { generation: -1, ..identity });
     }
 
     /// Sends a classic `JoinGroup` request. Heartbeats pause until the response arrives.
-    pub(crate) fn join(&self, protocols: Vec<Protocol>) -> Arc<Call> {
+    pub(crate) fn join(&self, protocols: Vec<Protocol>) -> Arc<PendingResponse> {
         let settings = &self.link.settings;
         let (member_id, fresh_id) = {
             let mut state = self.link.state.lock();
-            state.is_beating = false;
+            state.sends_heartbeats = false;
             let member_id = state.identity.as_ref().map(|identity| identity.member_id.clone());
             // After a rejected join, retry with the same id, so that the coordinator keeps only one entry for this
             // member.
@@ -241,9 +245,9 @@ impl Member {
         };
         let request = JoinGroup {
             member_id,
-            fresh_id,
+            new_member_id: fresh_id,
             requires_known_member_id: false, // an in-process response cannot get lost
-            understands_skipping: true,
+            supports_skip_assignment: true,
             instance_id: settings.instance_id.clone(),
             client_id: settings.client_id.clone(),
             client_host: LOCAL_HOST.to_owned(),
@@ -252,22 +256,22 @@ impl Member {
             protocol_type: PROTOCOL_TYPE.to_owned(),
             protocols,
         };
-        self.announce(request.member_id.as_ref().unwrap_or(&request.fresh_id));
-        self.coordinator.join(&settings.group, self.call(), request)
+        self.register(request.member_id.as_ref().unwrap_or(&request.new_member_id));
+        self.coordinator.join(&settings.group, self.new_pending_response(), request)
     }
 
     /// Registers the member with the coordinator. This precedes the join, because the group may notify the member as
     /// soon as it is admitted.
-    fn announce(&self, member_id: &str) {
-        self.coordinator.links.lock().insert(member_id.to_owned(), &self.link);
+    fn register(&self, member_id: &str) {
+        self.coordinator.local_members.lock().insert(member_id.to_owned(), &self.link);
     }
 
-    fn call(&self) -> Arc<Call> {
-        Call::new(&self.link.waiter, Some(&self.link))
+    fn new_pending_response(&self) -> Arc<PendingResponse> {
+        PendingResponse::new(&self.link.waiter, Some(&self.link))
     }
 
     /// Sends a classic `SyncGroup` request. The leader passes the assignments of all members.
-    pub(crate) fn sync(&self, joined: &Joined, assignments: Vec<(String, Vec<u8>)>) -> Arc<Call> {
+    pub(crate) fn sync(&self, joined: &JoinGroupResponse, assignments: Vec<(String, Vec<u8>)>) -> Arc<PendingResponse> {
         let member = MemberIdentity {
             member_id: joined.member_id.clone(),
             instance_id: self.link.settings.instance_id.clone(),
@@ -275,23 +279,23 @@ impl Member {
         };
         let (protocol_type, protocol) = (Some(PROTOCOL_TYPE.to_owned()), joined.protocol.clone());
         let request = SyncGroup { member, protocol_type, protocol, assignments };
-        self.coordinator.sync(&self.link.settings.group, self.call(), request)
+        self.coordinator.sync(&self.link.settings.group, self.new_pending_response(), request)
     }
 
     /// Sends a KIP-848 heartbeat, which joins the group if necessary. `subscription` (topic names and pattern) and
     /// `owned` are `None` if they are unchanged since the last heartbeat. Returns the member's assignment if the
     /// response has one.
-    pub(crate) fn speak(
+    pub(crate) fn consumer_heartbeat(
         &self,
         subscription: Option<(&[Arc<str>], Option<&str>)>,
         owned: Option<&BTreeSet<TopicIdPartition>>,
         now: Instant,
-    ) -> Result<Option<BTreeSet<TopicIdPartition>>, Refusal> {
+    ) -> Result<Option<BTreeSet<TopicIdPartition>>, GroupError> {
         let settings = &self.link.settings;
         let (topics, pattern) = subscription.unzip();
         let request = ConsumerHeartbeat {
             member_id: self.own_id.clone(),
-            member_epoch: self.begin_to_speak(),
+            member_epoch: self.next_heartbeat_epoch(),
             instance_id: settings.instance_id.clone(),
             rack_id: settings.rack.clone(),
             rebalance_timeout: Some(settings.max_poll_interval),
@@ -303,31 +307,31 @@ impl Member {
             client_host: LOCAL_HOST.to_owned(),
         };
         if request.member_epoch == 0 {
-            self.announce(&request.member_id);
+            self.register(&request.member_id);
         }
-        let answer = self.coordinator.consumer_heartbeat(&settings.group, &request)?;
+        let response = self.coordinator.consumer_heartbeat(&settings.group, &request)?;
         let identity = MemberIdentity {
             member_id: request.member_id,
             instance_id: request.instance_id,
-            generation: answer.member_epoch,
+            generation: response.member_epoch,
         };
-        let next_look = {
+        let next_check = {
             let mut state = self.link.state.lock();
             state.identity = Some(identity);
             state.joining_id = None;
-            state.is_beating = true;
-            state.heartbeat_interval = answer.heartbeat_interval;
-            state.next_heartbeat = now + answer.heartbeat_interval;
-            state.note_heartbeat(now);
+            state.sends_heartbeats = true;
+            state.heartbeat_interval = response.heartbeat_interval;
+            state.next_heartbeat = now + response.heartbeat_interval;
+            state.record_heartbeat(now);
             state.next_heartbeat.min(state.poll_deadline)
         };
-        self.coordinator.look_after_at(&self.link, next_look);
-        Ok(answer.assignment)
+        self.coordinator.schedule_member_check(&self.link, next_check);
+        Ok(response.assignment)
     }
 
     /// Returns the member epoch for the next heartbeat. If the member has not joined, marks it as joining and returns
     /// 0.
-    fn begin_to_speak(&self) -> i32 {
+    fn next_heartbeat_epoch(&self) -> i32 {
         let mut state = self.link.state.lock();
         if let Some(identity) = &state.identity {
             return identity.generation;
@@ -337,21 +341,28 @@ impl Member {
     }
 
     /// Sends a heartbeat now, to learn whether the member is still in the group and whether it must rejoin.
-    pub(crate) fn heartbeat(&self) -> Result<(), Refusal> {
-        let identity = self.identity().ok_or(Refusal::UnknownMemberId)?;
+    pub(crate) fn heartbeat(&self) -> Result<(), GroupError> {
+        let identity = self.identity().ok_or(GroupError::UnknownMemberId)?;
         self.coordinator.heartbeat(&self.link.settings.group, &identity)
     }
 
-    /// Commits offsets as this member. The parameters are those of [`Coordinator::commit`].
+    /// Commits offsets as this member. The parameters are those of [`GroupCoordinator::commit`].
     pub(crate) fn commit(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
-        read: &[Arc<Partition>],
+        source_partitions: &[Arc<Partition>],
         is_awaited: bool,
-        is_kept: bool,
-    ) -> Result<PendingWrite, Refusal> {
-        let identity = self.identity().ok_or(Refusal::UnknownMemberId)?;
-        self.coordinator.commit(&self.link.settings.group, Some(&identity), offsets, read, is_awaited, is_kept)
+        still_owned: bool,
+    ) -> Result<PendingWrite, GroupError> {
+        let identity = self.identity().ok_or(GroupError::UnknownMemberId)?;
+        self.coordinator.commit(
+            &self.link.settings.group,
+            Some(&identity),
+            offsets,
+            source_partitions,
+            is_awaited,
+            still_owned,
+        )
     }
 
     /// Returns whether the member has exceeded `max.poll.interval.ms`.
@@ -362,7 +373,7 @@ impl Member {
     /// Stops the heartbeats until the next join.
     #[cfg(feature = "simulation")]
     pub(crate) fn stop_heartbeats(&self) {
-        self.link.state.lock().is_beating = false;
+        self.link.state.lock().sends_heartbeats = false;
     }
 
     /// Leaves the group. Does nothing if the member has neither joined nor started to join.
@@ -376,13 +387,13 @@ impl Member {
 
     fn take_identity(&self) -> Option<MemberIdentity> {
         let mut state = self.link.state.lock();
-        state.is_beating = false;
+        state.sends_heartbeats = false;
         state.identity.take()
     }
 
     /// Stops heartbeats without leaving, so that the group keeps the member until its session expires. A static member
     /// that returns in time gets its assignment back.
-    pub(crate) fn abandon(&self) {
+    pub(crate) fn leave_temporarily(&self) {
         self.link.state.lock().joining_id = None;
         if let Some(identity) = self.take_identity() {
             self.coordinator.leave(&self.link.settings.group, &identity, true);
@@ -395,7 +406,7 @@ fn fresh_member_id(settings: &MemberSettings) -> String {
     format!("{}-{}", settings.instance_id.as_deref().unwrap_or(&settings.client_id), Uuid::new_v4())
 }
 
-impl Drop for Member {
+impl Drop for LocalMember {
     fn drop(&mut self) {
         self.leave();
     }

@@ -3,19 +3,19 @@
 
 use std::time::{Duration, Instant};
 
-use super::coordinator::Coordinator;
-use super::event::Refusal;
-use super::group::Kind;
+use super::coordinator::GroupCoordinator;
+use super::event::GroupError;
+use super::group::GroupKind;
 use crate::sync::Mutex;
 
 /// The approximate memory of one member in bytes, excluding its names and metadata.
 const MEMBER_LEN: usize = 1024;
 
 /// Requests larger than this many bytes can use only half of the budget, which leaves the rest for typical members.
-const USUAL_MAX: usize = 16 << 10;
+const SMALL_REQUEST_MAX: usize = 16 << 10;
 
 /// The minimum time between two recounts of all groups.
-const COUNT_INTERVAL: Duration = Duration::from_secs(1);
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An estimate of the memory that group members use. Each request adds to it. When it exceeds the limit, it is replaced
 /// by a recount of the actual members.
@@ -33,11 +33,11 @@ impl MemberMemory {
 
     /// Charges a request of `len` bytes to the budget. If the budget is used up, fails with an error that makes the
     /// client retry.
-    pub(crate) fn take(&self, coordinator: &Coordinator, len: usize) -> Result<(), Refusal> {
-        let limit = if len <= USUAL_MAX { self.limit } else { self.limit / 2 };
+    pub(crate) fn reserve(&self, coordinator: &GroupCoordinator, len: usize) -> Result<(), GroupError> {
+        let limit = if len <= SMALL_REQUEST_MAX { self.limit } else { self.limit / 2 };
         let ((used, counted_at), now) = (&mut *self.used.lock(), coordinator.clock.instant());
-        if limit < *used && counted_at.is_none_or(|at| at + COUNT_INTERVAL <= now) {
-            (*used, *counted_at) = (count(coordinator), Some(now));
+        if limit < *used && counted_at.is_none_or(|at| at + RECOUNT_INTERVAL <= now) {
+            (*used, *counted_at) = (count_member_bytes(coordinator), Some(now));
             if limit < *used {
                 tracing::warn!(
                     "group members use {used} bytes, which exceeds their budget; new members must wait until \
@@ -46,17 +46,21 @@ impl MemberMemory {
             }
         }
         if limit < *used {
-            return Err(Refusal::CoordinatorNotAvailable);
+            return Err(GroupError::CoordinatorNotAvailable);
         }
         *used += len + MEMBER_LEN;
         Ok(())
     }
 }
 
-fn count(coordinator: &Coordinator) -> usize {
+fn count_member_bytes(coordinator: &GroupCoordinator) -> usize {
     let of_group = |name: &String| match coordinator.state().machine.group(name).map(|group| &group.kind) {
-        Some(Kind::Classic(group)) if 0 < group.size() => name.len() + group.size() * MEMBER_LEN + group.said_len(),
-        Some(Kind::Modern(group)) if 0 < group.size() => name.len() + group.size() * MEMBER_LEN + group.said_len(),
+        Some(GroupKind::Classic(group)) if 0 < group.size() => {
+            name.len() + group.size() * MEMBER_LEN + group.member_data_len()
+        }
+        Some(GroupKind::Modern(group)) if 0 < group.size() => {
+            name.len() + group.size() * MEMBER_LEN + group.member_data_len()
+        }
         _ => 0,
     };
     let names = coordinator.state().machine.names();

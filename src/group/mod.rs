@@ -1,7 +1,7 @@
 //! Consumer groups: their membership and their committed offsets.
 //!
 //! - [`machine`] is the state machine, without a clock, log or thread.
-//! - [`Coordinator`] drives it and stores its records in the internal topic `__consumer_offsets`. Persistent state is
+//! - [`GroupCoordinator`] drives it and stores its records in the internal topic `__consumer_offsets`. Persistent state is
 //!   written to the log before it changes in memory, and opening the broker replays the topic.
 //! - [`record`] encodes those records in Kafka's format.
 //!
@@ -31,17 +31,17 @@ mod read_only;
 mod record;
 mod topic_index;
 
-pub(crate) use coordinator::Coordinator;
+pub(crate) use coordinator::GroupCoordinator;
 pub(crate) use coordinator::administration::SHARE_PROTOCOL_TYPE;
-pub(crate) use coordinator::start_offsets::has_yet_to_begin;
+pub(crate) use coordinator::start_offsets::is_start_placeholder;
 pub(crate) use coordinator::transactional::TransactionalCommit;
 #[cfg(feature = "server")]
 pub(crate) use coordinator::wire;
 pub use description::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
-pub(crate) use event::{Answer, Joined, JoinedMember, MemberIdentity, Protocol, Refusal};
-pub(crate) use member::{Call, Member, MemberSettings};
+pub(crate) use event::{GroupError, GroupResponse, JoinGroupResponse, JoinedMember, MemberIdentity, Protocol};
+pub(crate) use member::{LocalMember, MemberSettings, PendingResponse};
 pub(crate) use protocol::{Assignment, Subscription};
-pub(crate) use read_only::RecordedGroups;
+pub(crate) use read_only::GroupsSnapshot;
 pub(crate) use record::{SharedTopic, TopicIdPartition};
 
 /// Fuzz target: decodes a record and, if it can be encoded, checks that it round-trips.

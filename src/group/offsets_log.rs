@@ -2,12 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::pending_offsets::Pending;
+use super::pending_offsets::PendingTxnOffsets;
 use super::record::CoordinatorRecord;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{Appended, FetchBudget, Fetched};
+use crate::log::{AppendInfo, FetchBudget, Fetched};
 use crate::record::{BatchBuilder, Compression, ProducerEpoch, Record};
 use crate::sync::Arc;
 use crate::topic::{self, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topic, Topics, partition_for_group};
@@ -60,8 +60,8 @@ impl OffsetsLog {
         &mut self,
         resumed: &HashSet<i64>,
         mut apply: impl FnMut(CoordinatorRecord, Timestamp),
-    ) -> Result<Pending> {
-        let mut pending = Pending::default();
+    ) -> Result<PendingTxnOffsets> {
+        let mut pending = PendingTxnOffsets::default();
         let Some(topic) = self.topic.existing_for_replay()? else { return Ok(pending) };
         for partition in topic.partitions() {
             if partition.log().is_ok_and(|log| log.unstable_producers().iter().any(|id| !resumed.contains(id))) {
@@ -85,13 +85,13 @@ impl OffsetsLog {
     }
 
     /// Returns whether every partition could be replayed.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_fully_loaded(&self) -> bool {
         self.failed.is_empty() && self.topic.existing().is_ok()
     }
 
     /// Resets the topic's configuration to the one that this version would create it with. The topic may come from
     /// another version or from Kafka.
-    pub(super) fn correct_settings(&self) {
+    pub(super) fn reset_topic_config(&self) {
         let Ok(Some(topic)) = self.topic.existing() else { return };
         let segment_bytes = topic.config().get_segment_bytes();
         let has_grown = u64::try_from(topic.config().get_max_message_bytes()) == Ok(segment_bytes); // see `ensure_record_fits`
@@ -111,10 +111,10 @@ impl OffsetsLog {
     /// Fails if the topic is unavailable or the partition could not be replayed.
     pub(super) fn existing_partition(&self, group: &str) -> Result<Option<Arc<Partition>>> {
         let Some(topic) = self.topic.existing()? else { return Ok(None) };
-        Ok(Some(self.place_of(group, &topic)?).filter(|partition| partition.is_made()))
+        Ok(Some(self.partition_for(group, &topic)?).filter(|partition| partition.is_materialized()))
     }
 
-    fn place_of(&self, group: &str, topic: &Topic) -> Result<Arc<Partition>> {
+    fn partition_for(&self, group: &str, topic: &Topic) -> Result<Arc<Partition>> {
         let number = partition_for_group(group, topic.partition_count());
         match self.failed.get(&number) {
             Some(error) => Err(error.clone()),
@@ -126,14 +126,14 @@ impl OffsetsLog {
     ///
     /// The caller must not hold a lock. Altering a topic waits for topic deletions, which wait for the coordinator's
     /// lock.
-    pub(super) fn make_room(&self, len: usize) -> Result<()> {
+    pub(super) fn ensure_record_fits(&self, len: usize) -> Result<()> {
         if len <= BATCH_BYTES {
             return Ok(());
         }
         let Some(topic) = self.topic.existing()? else { return Ok(()) };
-        let wanted = (2 * len.min(RECORD_BYTES_MAX) as u64).next_power_of_two(); // leave headroom, so that not every new member alters the topic
-        if topic.config().get_segment_bytes() < wanted {
-            self.topics.alter(OFFSETS_TOPIC, topic_config(self.durability, wanted))?;
+        let segment_bytes = (2 * len.min(RECORD_BYTES_MAX) as u64).next_power_of_two(); // leave headroom, so that not every new member alters the topic
+        if topic.config().get_segment_bytes() < segment_bytes {
+            self.topics.alter(OFFSETS_TOPIC, topic_config(self.durability, segment_bytes))?;
         }
         Ok(())
     }
@@ -149,11 +149,11 @@ impl OffsetsLog {
         records: &[CoordinatorRecord],
         synced_by_caller: bool,
     ) -> (Vec<Offset>, Result<()>) {
-        self.append_for(None, partition, records, synced_by_caller)
+        self.append_as(None, partition, records, synced_by_caller)
     }
 
     /// Like [`append`](OffsetsLog::append), but inside the transaction of `producer` if one is given.
-    pub(super) fn append_for(
+    pub(super) fn append_as(
         &self,
         producer: Option<ProducerEpoch>,
         partition: &Arc<Partition>,
@@ -184,7 +184,7 @@ impl OffsetsLog {
         partition: &Arc<Partition>,
         records: &[CoordinatorRecord],
         synced_by_caller: bool,
-    ) -> Result<Appended> {
+    ) -> Result<AppendInfo> {
         partition.log()?.check_failure()?;
         let now = self.clock.now();
         let mut batch = BatchBuilder::new();
@@ -232,14 +232,14 @@ fn topic_config(durability: Durability, segment_bytes: u64) -> TopicConfig {
 /// Compaction can remove a key's record before the reader gets there, if a newer record was appended after the read
 /// started. So this repeats until a pass lies entirely in the active segment, which compaction does not touch.
 pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRecord, Timestamp)) -> Result<()> {
-    let (mut offset, mut began) = (partition.log_start()?, None);
+    let (mut offset, mut pass_start) = (partition.log_start()?, None);
     loop {
         let end = partition.high_watermark()?;
         let active_base = partition.log()?.active_base();
-        if end <= offset || began.is_some_and(|began| active_base <= began) {
+        if end <= offset || pass_start.is_some_and(|pass_start| active_base <= pass_start) {
             return partition.log()?.check_end();
         }
-        began = Some(offset);
+        pass_start = Some(offset);
         topic::replay(
             partition,
             &mut offset,
@@ -252,7 +252,7 @@ pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRe
 }
 
 /// Adds the offsets in the open transactions of the `resumed` producers to `pending`, unless a later commit has replaced them.
-fn replay_pending(partition: &Partition, resumed: &HashSet<i64>, pending: &mut Pending) -> Result<()> {
+fn replay_pending(partition: &Partition, resumed: &HashSet<i64>, pending: &mut PendingTxnOffsets) -> Result<()> {
     let (log, unstable) = (partition.log()?, partition.last_stable_offset()?..partition.high_watermark()?);
     let mut open = Vec::new();
     log.for_each_batch(unstable.clone(), |batch| {

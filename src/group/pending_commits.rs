@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::event::Now;
-use super::machine::GroupMachine;
-use super::pending_offsets::Pending;
+use super::event::EventTime;
+use super::machine::GroupStateMachine;
+use super::pending_offsets::PendingTxnOffsets;
 use super::record::CoordinatorRecord;
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
@@ -14,19 +14,19 @@ use crate::types::{Offset, TopicPartition};
 /// partition of `__consumer_offsets`. If a log has failed, its commits stay queued, and the next open determines
 /// whether they were stored.
 #[derive(Debug, Default)]
-pub(super) struct Unsettled {
-    queues: BTreeMap<i32, Queue>,
+pub(super) struct UnappliedCommits {
+    queues: BTreeMap<i32, CommitQueue>,
     /// Commits that wait for their transaction to end instead of for a sync.
-    pub(super) pending: Pending,
+    pub(super) transactional: PendingTxnOffsets,
 }
 
 #[derive(Debug)]
-struct Queue {
+struct CommitQueue {
     partition: Arc<Partition>,
     records: VecDeque<(Offset, CoordinatorRecord)>,
 }
 
-impl Unsettled {
+impl UnappliedCommits {
     /// Registers appended records with their offsets. [`Offset::MAX`] marks a record whose append failed.
     ///
     /// Commits that are already durable are applied to `machine` immediately, and the rest are queued. Appended
@@ -35,33 +35,33 @@ impl Unsettled {
         &mut self,
         partition: &Arc<Partition>,
         records: impl IntoIterator<Item = (Offset, CoordinatorRecord)>,
-        machine: &mut GroupMachine,
-        now: Now,
+        machine: &mut GroupStateMachine,
+        now: EventTime,
     ) {
         let number = partition.name().partition();
         let is_first = !self.queues.contains_key(&number);
-        let settled = if is_first { settled_end(partition) } else { Offset::MIN }; // earlier queued records must be applied first
+        let durable = if is_first { durable_end(partition) } else { Offset::MIN }; // earlier queued records must be applied first
         for (offset, record) in records {
-            self.pending.supersede(&record);
+            self.transactional.supersede(&record);
             let is_commit = matches!(record, CoordinatorRecord::OffsetCommit { .. });
-            if offset < settled || !is_commit && offset < Offset::MAX {
+            if offset < durable || !is_commit && offset < Offset::MAX {
                 machine.apply(record, now);
                 continue;
             }
-            let queue = || Queue { partition: Arc::clone(partition), records: VecDeque::new() };
+            let queue = || CommitQueue { partition: Arc::clone(partition), records: VecDeque::new() };
             self.queues.entry(number).or_insert_with(queue).records.push_back((offset, record));
         }
     }
 
     /// Applies the queued commits that have become durable to `machine`.
-    pub(super) fn settle(&mut self, machine: &mut GroupMachine, now: impl FnOnce() -> Now) {
+    pub(super) fn apply_durable(&mut self, machine: &mut GroupStateMachine, now: impl FnOnce() -> EventTime) {
         if self.queues.is_empty() {
             return;
         }
         let now = now();
         self.queues.retain(|_, queue| {
-            let settled = settled_end(&queue.partition);
-            while queue.records.front().is_some_and(|(offset, _)| *offset < settled)
+            let durable = durable_end(&queue.partition);
+            while queue.records.front().is_some_and(|(offset, _)| *offset < durable)
                 && let Some((_, record)) = queue.records.pop_front()
             {
                 machine.apply(record, now);
@@ -71,7 +71,7 @@ impl Unsettled {
     }
 
     /// Returns a handle that waits for the last queued commit of `group`, or `None` if it has none.
-    pub(super) fn of_group(&self, group: &str) -> Option<PendingWrite> {
+    pub(super) fn last_write_of(&self, group: &str) -> Option<PendingWrite> {
         let is_of_group =
             |record: &CoordinatorRecord| record.committed_partition().is_some_and(|(name, _)| name == group);
         self.queues.values().find_map(|queue| {
@@ -83,13 +83,13 @@ impl Unsettled {
     /// Returns the group and partition of each commit that has not taken effect, including those in open transactions.
     pub(super) fn keys(&self) -> impl Iterator<Item = (&str, TopicPartition)> {
         let records = self.queues.values().flat_map(|queue| &queue.records);
-        let pending = self.pending.keys().map(|(group, partition)| (group, partition.clone()));
-        records.filter_map(|(_, record)| record.committed_partition()).chain(pending)
+        let transactional = self.transactional.keys().map(|(group, partition)| (group, partition.clone()));
+        records.filter_map(|(_, record)| record.committed_partition()).chain(transactional)
     }
 }
 
 /// Returns the offset below which records meet the topic's durability setting, or `Offset::MIN` if the partition is
 /// offline.
-fn settled_end(partition: &Partition) -> Offset {
+fn durable_end(partition: &Partition) -> Offset {
     partition.log().map_or(Offset::MIN, |log| log.high_watermark())
 }

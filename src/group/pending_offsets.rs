@@ -12,9 +12,9 @@ use crate::types::TopicPartition;
 /// The offset commits of open transactions, by group and partition. Each list has producers and their records, in log
 /// order.
 #[derive(Debug, Default)]
-pub(super) struct Pending(HashMap<(String, TopicPartition), Vec<(ProducerEpoch, CoordinatorRecord)>>);
+pub(super) struct PendingTxnOffsets(HashMap<(String, TopicPartition), Vec<(ProducerEpoch, CoordinatorRecord)>>);
 
-impl Pending {
+impl PendingTxnOffsets {
     /// Adds a record that was appended in a producer's transaction, replacing that producer's earlier one for the same
     /// key.
     pub(super) fn add(&mut self, producer: ProducerEpoch, record: CoordinatorRecord) {
@@ -34,17 +34,19 @@ impl Pending {
     }
 
     /// Ends a producer's transaction. Returns the records that take effect, which is none for an abort.
-    pub(super) fn end(&mut self, producer_id: i64, commits: bool) -> Vec<CoordinatorRecord> {
-        let mut counting = Vec::new();
+    pub(super) fn end(&mut self, producer_id: i64, is_commit: bool) -> Vec<CoordinatorRecord> {
+        let mut effective = Vec::new();
         self.0.retain(|_, records| {
             match records.iter().position(|(producer, _)| producer.id == producer_id) {
-                Some(at) if commits => counting.extend(records.drain(..=at).next_back().map(|(_, record)| record)),
-                Some(at) => _ = records.remove(at),
+                Some(index) if is_commit => {
+                    effective.extend(records.drain(..=index).next_back().map(|(_, record)| record))
+                }
+                Some(index) => _ = records.remove(index),
                 None => {}
             }
             !records.is_empty()
         });
-        counting
+        effective
     }
 
     /// Returns each record with its producer.

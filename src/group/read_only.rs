@@ -3,86 +3,89 @@
 use std::cell::LazyCell;
 use std::collections::HashMap;
 
-use super::coordinator::administration::{SHARE_PROTOCOL_TYPE, compare, describe, listing, unknown};
+use super::coordinator::administration::{SHARE_PROTOCOL_TYPE, describe, fill_log_offsets, group_not_found, listing};
 use super::description::{GroupDescription, GroupListing, GroupState};
-use super::event::Now;
-use super::group::Kind;
-use super::machine::GroupMachine;
+use super::event::EventTime;
+use super::group::GroupKind;
+use super::machine::GroupStateMachine;
 use super::offsets_log::replay;
 use super::record::SharedTopic;
 use crate::config::BrokerConfig;
 use crate::error::{ErrorKind, Result};
 use crate::sync::Arc;
-use crate::topic::{OFFSETS_TOPIC, Partition, TopicPlace, partition_for_group};
+use crate::topic::{DirectoryLayout, OFFSETS_TOPIC, Partition, partition_for_group};
 use crate::types::TopicPartition;
 
 /// A snapshot of the groups in `__consumer_offsets`. A member is listed until a record shows that it has left.
 #[derive(Debug)]
-pub(crate) struct RecordedGroups<'p> {
-    place: &'p TopicPlace,
-    machine: GroupMachine,
+pub(crate) struct GroupsSnapshot<'p> {
+    layout: &'p DirectoryLayout,
+    machine: GroupStateMachine,
 }
 
-impl<'p> RecordedGroups<'p> {
+impl<'p> GroupsSnapshot<'p> {
     /// Reads all groups. Fails if any partition of `__consumer_offsets` cannot be read.
-    pub(crate) fn read_all(place: &'p TopicPlace) -> Result<Self> {
-        Self::read(place, |count| 0..count)
+    pub(crate) fn read_all(layout: &'p DirectoryLayout) -> Result<Self> {
+        Self::read(layout, |count| 0..count)
     }
 
     /// Reads the partition of `__consumer_offsets` that stores `group`, including the other groups in it.
-    pub(crate) fn read_one(place: &'p TopicPlace, group: &str) -> Result<Self> {
-        Self::read(place, |count| {
+    pub(crate) fn read_one(layout: &'p DirectoryLayout, group: &str) -> Result<Self> {
+        Self::read(layout, |count| {
             let number = partition_for_group(group, count);
             number..number + 1
         })
     }
 
-    fn read(place: &'p TopicPlace, numbers: impl FnOnce(i32) -> std::ops::Range<i32>) -> Result<Self> {
-        let mut machine = GroupMachine::new(BrokerConfig::new());
-        let count = match place.describe(OFFSETS_TOPIC) {
+    fn read(layout: &'p DirectoryLayout, numbers: impl FnOnce(i32) -> std::ops::Range<i32>) -> Result<Self> {
+        let mut machine = GroupStateMachine::new(BrokerConfig::new());
+        let count = match layout.describe(OFFSETS_TOPIC) {
             Ok(topic) => topic.partitions(),
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
-                return Ok(RecordedGroups { place, machine });
+                return Ok(GroupsSnapshot { layout, machine });
             }
             Err(error) => return Err(error),
         };
-        let instant = place.clock.instant();
+        let instant = layout.clock.instant();
         for number in numbers(count) {
-            let partition = place.open_read_only(&TopicPartition::new(OFFSETS_TOPIC, number))?;
-            replay(&partition, &mut |record, timestamp| machine.apply(record, Now { instant, timestamp }))?;
+            let partition = layout.open_read_only(&TopicPartition::new(OFFSETS_TOPIC, number))?;
+            replay(&partition, &mut |record, timestamp| machine.apply(record, EventTime { instant, timestamp }))?;
         }
-        machine.begin(Now { instant, timestamp: place.clock.now() });
-        Ok(RecordedGroups { place, machine })
+        machine.finish_replay(EventTime { instant, timestamp: layout.clock.now() });
+        Ok(GroupsSnapshot { layout, machine })
     }
 
     /// Returns the groups, sorted by name.
     pub(crate) fn list(&self) -> Vec<GroupListing> {
         let names = self.machine.names();
-        names.iter().filter_map(|name| Some(as_recorded(listing(name, self.machine.group(name)?)))).collect()
+        names
+            .iter()
+            .filter_map(|name| Some(with_unknown_share_state(listing(name, self.machine.group(name)?))))
+            .collect()
     }
 
     /// Describes one group, with its members and offsets.
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
-        let group = self.machine.group(name).ok_or_else(|| unknown(name))?;
-        let names = LazyCell::new(|| self.place.names_by_id().unwrap_or_default());
+        let group = self.machine.group(name).ok_or_else(|| group_not_found(name))?;
+        let names = LazyCell::new(|| self.layout.names_by_id().unwrap_or_default());
         let mut description = describe(name, group, &names);
-        description.listing = as_recorded(description.listing);
+        description.listing = with_unknown_share_state(description.listing);
         for offset in &mut description.offsets {
-            compare(offset, self.place.open_read_only(&offset.partition));
+            fill_log_offsets(offset, self.layout.open_read_only(&offset.partition));
         }
         Ok(description)
     }
 
     /// Describes all groups except share groups. Each partition is opened once, however many groups read it.
     pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
-        let names = LazyCell::new(|| self.place.names_by_id().unwrap_or_default());
+        let names = LazyCell::new(|| self.layout.names_by_id().unwrap_or_default());
         let mut opened: HashMap<TopicPartition, Result<Arc<Partition>>> = HashMap::new();
         let listed = self.list().into_iter().filter(|listing| listing.protocol_type != SHARE_PROTOCOL_TYPE);
         let described = listed.filter_map(|listing| {
             let mut group = describe(&listing.group, self.machine.group(&listing.group)?, &names);
             for offset in &mut group.offsets {
-                let open = || self.place.open_read_only(&offset.partition);
-                compare(offset, opened.entry(offset.partition.clone()).or_insert_with(open).clone());
+                let open = || self.layout.open_read_only(&offset.partition);
+                fill_log_offsets(offset, opened.entry(offset.partition.clone()).or_insert_with(open).clone());
             }
             Some(group)
         });
@@ -102,14 +105,14 @@ impl<'p> RecordedGroups<'p> {
     /// `GroupIdNotFound` if `name` is not a share group.
     pub(crate) fn shared_topics(&self, name: &str) -> Result<&[SharedTopic]> {
         match self.machine.group(name).map(|group| &group.kind) {
-            Some(Kind::Share(group)) => Ok(group.shared_topics()),
-            _ => Err(unknown(name)),
+            Some(GroupKind::Share(group)) => Ok(group.shared_topics()),
+            _ => Err(group_not_found(name)),
         }
     }
 }
 
 /// Sets the state of a share group to `Unknown`, because its members are not stored in the log.
-fn as_recorded(listing: GroupListing) -> GroupListing {
+fn with_unknown_share_state(listing: GroupListing) -> GroupListing {
     let state = if listing.protocol_type == SHARE_PROTOCOL_TYPE { GroupState::Unknown } else { listing.state };
     GroupListing { state, ..listing }
 }

@@ -5,11 +5,11 @@ use std::collections::HashMap;
 /// A reference count for each topic and group, such as the number of partitions with a committed offset. It avoids
 /// scanning all groups when a topic is created or deleted.
 #[derive(Debug, Default)]
-pub(super) struct Readers(HashMap<String, HashMap<String, usize>>);
+pub(super) struct GroupsByTopic(HashMap<String, HashMap<String, usize>>);
 
-impl Readers {
+impl GroupsByTopic {
     /// Returns the groups that have a reference to `topic`.
-    pub(super) fn of(&self, topic: &str) -> impl Iterator<Item = &str> {
+    pub(super) fn groups_of(&self, topic: &str) -> impl Iterator<Item = &str> {
         self.0.get(topic).into_iter().flat_map(|groups| groups.keys().map(String::as_str))
     }
 
@@ -44,13 +44,13 @@ mod tests {
 
     #[test]
     fn group_is_listed_until_its_last_reference_is_removed() {
-        let mut readers = Readers::default();
-        readers.add("t", "g");
-        readers.add("t", "g");
-        readers.add("u", "h");
-        readers.remove("t", "g");
-        assert_eq!(readers.of("t").collect::<Vec<_>>(), ["g"]);
-        readers.remove("t", "g");
-        assert_eq!((readers.of("t").count(), readers.0.len()), (0, 1));
+        let mut index = GroupsByTopic::default();
+        index.add("t", "g");
+        index.add("t", "g");
+        index.add("u", "h");
+        index.remove("t", "g");
+        assert_eq!(index.groups_of("t").collect::<Vec<_>>(), ["g"]);
+        index.remove("t", "g");
+        assert_eq!((index.groups_of("t").count(), index.0.len()), (0, 1));
     }
 }

@@ -13,9 +13,9 @@ use rdkafka::metadata::{Metadata, MetadataTopic};
 use rdkafka::producer::ProducerContext;
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
-use super::error_mapping::is_moving;
-use super::failure::{Failure, Outcome, cluster_error, judge, wrong};
-use super::threads::ask_until;
+use super::error_mapping::is_leader_change;
+use super::failure::{ClusterFailure, ClusterResult, classify, cluster_error, config_failure};
+use super::threads::retry_until;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::record::Record;
@@ -24,14 +24,14 @@ use crate::topic::check_topic_name;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
 /// Timeout of a single request to the cluster. Callers that need to wait longer repeat the request.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to retry a request whose response may come from a broker with stale metadata.
-pub(super) const CATCH_UP: Duration = Duration::from_secs(2);
+pub(super) const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// librdkafka settings that exactly-once delivery depends on, with their required values. librdkafka itself enforces
 /// `acks` and `enable.idempotence`.
-pub(super) const FIXED: [(&str, &str); 5] = [
+pub(super) const REQUIRED_SETTINGS: [(&str, &str); 5] = [
     ("auto.offset.reset", "error"),
     ("enable.auto.commit", "false"),
     ("enable.partition.eof", "true"),
@@ -41,63 +41,63 @@ pub(super) const FIXED: [(&str, &str); 5] = [
 
 /// A client for metadata, topic administration and single reads. It does not use a producer, whose metadata requests
 /// would auto-create topics.
-pub(super) struct Admin {
-    pub(super) reader: BaseConsumer<Reports>,
+pub(super) struct ClusterAdmin {
+    pub(super) consumer: BaseConsumer<ErrorCollector>,
     admin: AdminClient<DefaultClientContext>,
 }
 
 /// A librdkafka client context that collects the errors which arrive through callbacks.
 #[derive(Default)]
-pub(super) struct Reports {
+pub(super) struct ErrorCollector {
     /// For each failed record: its index in the transaction, the error code, and whether it has a key.
-    pub(super) refused: Mutex<Vec<(usize, RDKafkaErrorCode, bool)>>,
+    pub(super) failed_records: Mutex<Vec<(usize, RDKafkaErrorCode, bool)>>,
     /// The most recent connection error. It is cleared by a successful metadata request or a new transaction.
-    pub(super) said: Mutex<Option<String>>,
+    pub(super) connection_error: Mutex<Option<String>>,
     /// Number of log lines received. A poll that handles a log line returns `None`, even if more events are queued.
-    lines: AtomicU64,
+    log_lines: AtomicU64,
 }
 
-impl ClientContext for Reports {
+impl ClientContext for ErrorCollector {
     /// Extracts connection errors from librdkafka's log, which has their full text. An example of such a line:
     ///
     /// `[thrd:host:1/bootstrap]: host:1/bootstrap: Connect to ipv4#127.0.0.1:1 failed: Connection refused (after 0ms in state ..)`
     fn log(&self, level: RDKafkaLogLevel, kind: &str, text: &str) {
         tracing::debug!(?level, "librdkafka: {text}");
-        self.lines.fetch_add(1, Ordering::Relaxed);
+        self.log_lines.fetch_add(1, Ordering::Relaxed);
         if kind == "FAIL" {
             let text = text.split_once("]: ").map_or(text, |(_, text)| text);
             let text = text.split(" (after ").next().unwrap_or(text);
-            *self.said.lock() = Some(text.replace("/bootstrap", ""));
+            *self.connection_error.lock() = Some(text.replace("/bootstrap", ""));
         }
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
         tracing::debug!(%error, "librdkafka: {reason}");
-        self.said.lock().get_or_insert_with(|| reason.to_owned());
+        self.connection_error.lock().get_or_insert_with(|| reason.to_owned());
     }
 }
 
-impl ConsumerContext for Reports {}
+impl ConsumerContext for ErrorCollector {}
 
-impl ProducerContext for Reports {
+impl ProducerContext for ErrorCollector {
     type DeliveryOpaque = usize;
 
     fn delivery(&self, result: &DeliveryResult<'_>, number: usize) {
         if let Err((error, record)) = result {
             let code = error.rdkafka_error_code().unwrap_or(RDKafkaErrorCode::Unknown);
-            self.refused.lock().push((number, code, record.key().is_some()));
+            self.failed_records.lock().push((number, code, record.key().is_some()));
         }
     }
 }
 
-impl Reports {
-    pub(super) fn said(&self) -> Option<String> {
-        self.said.lock().clone()
+impl ErrorCollector {
+    pub(super) fn connection_error(&self) -> Option<String> {
+        self.connection_error.lock().clone()
     }
 }
 
 /// Returns the librdkafka configuration for a `read_committed` consumer.
-pub(super) fn reading(properties: &[(String, String)]) -> ClientConfig {
+pub(super) fn consumer_config(properties: &[(String, String)]) -> ClientConfig {
     let mut client = ClientConfig::new();
     client.set("fetch.wait.max.ms", "10"); // return available records without waiting for more
     client.set("check.crcs", "true"); // off by default in librdkafka
@@ -105,7 +105,7 @@ pub(super) fn reading(properties: &[(String, String)]) -> ClientConfig {
         client.set(key, value);
     }
     // Applied last, because `properties` may be meant for the application's own clients.
-    for (key, value) in FIXED {
+    for (key, value) in REQUIRED_SETTINGS {
         client.set(key, value);
     }
     client
@@ -124,43 +124,46 @@ pub(super) fn check_addresses(properties: &[(String, String)]) -> Result<()> {
     Err(Error::illegal_argument("invalid bootstrap.servers: expected HOST:PORT, or a comma-separated list of them"))
 }
 
-impl Admin {
-    pub(super) fn connect(properties: &[(String, String)]) -> Outcome<Self> {
-        let client = reading(properties);
-        let reader = client.create_with_context(Reports::default()).map_err(wrong)?;
-        Ok(Admin { reader, admin: client.create().map_err(wrong)? })
+impl ClusterAdmin {
+    pub(super) fn connect(properties: &[(String, String)]) -> ClusterResult<Self> {
+        let client = consumer_config(properties);
+        let consumer = client.create_with_context(ErrorCollector::default()).map_err(config_failure)?;
+        Ok(ClusterAdmin { consumer, admin: client.create().map_err(config_failure)? })
     }
 
-    /// Classifies `error`, adding the latest connection error to its message. `what` completes "could not ...".
-    pub(super) fn failed(&self, what: &str, error: &KafkaError) -> Failure {
+    /// Classifies `error`, adding the latest connection error to its message. `operation` completes "could not ...".
+    pub(super) fn classify_error(&self, operation: &str, error: &KafkaError) -> ClusterFailure {
         // Connection errors are delivered by polling. Drain the queue to get the most recent one.
-        let lines = || self.reader.context().lines.load(Ordering::Relaxed);
+        let lines = || self.consumer.context().log_lines.load(Ordering::Relaxed);
         loop {
             let before = lines();
-            if !matches!(self.reader.poll(Duration::ZERO), Some(Err(_))) && before == lines() {
+            if !matches!(self.consumer.poll(Duration::ZERO), Some(Err(_))) && before == lines() {
                 break;
             }
         }
-        judge(what, error, self.reader.context().said())
+        classify(operation, error, self.consumer.context().connection_error())
     }
 
     /// Fetches the metadata of one topic, or of all topics if `topic` is `None`.
-    fn metadata(&self, topic: Option<&str>) -> Outcome<Metadata> {
-        let found = self.reader.fetch_metadata(topic, ANSWER_MAX).map_err(|error| self.failed("connect", &error))?;
-        *self.reader.context().said.lock() = None;
+    fn metadata(&self, topic: Option<&str>) -> ClusterResult<Metadata> {
+        let found = self
+            .consumer
+            .fetch_metadata(topic, REQUEST_TIMEOUT)
+            .map_err(|error| self.classify_error("connect", &error))?;
+        *self.consumer.context().connection_error.lock() = None;
         Ok(found)
     }
 
     /// Unassigns all partitions from the consumer and discards the records that it has already fetched.
-    pub(super) fn leave(&self) -> Outcome<()> {
-        let left = self.reader.assign(&TopicPartitionList::new());
-        left.map_err(|error| self.failed("unassign partitions", &error))?;
-        while self.reader.poll(Duration::ZERO).is_some() {}
+    pub(super) fn unassign(&self) -> ClusterResult<()> {
+        let result = self.consumer.assign(&TopicPartitionList::new());
+        result.map_err(|error| self.classify_error("unassign partitions", &error))?;
+        while self.consumer.poll(Duration::ZERO).is_some() {}
         Ok(())
     }
 
     /// Returns the partition count of a topic, or `None` if the topic does not exist.
-    pub(super) fn partitions(&self, name: &str) -> Outcome<Option<i32>> {
+    pub(super) fn partition_count(&self, name: &str) -> ClusterResult<Option<i32>> {
         if check_topic_name(name).is_err() {
             return Ok(None); // the rdkafka crate panics on some invalid names
         }
@@ -170,38 +173,38 @@ impl Admin {
     }
 
     /// Returns the name and partition count of every topic.
-    pub(super) fn topics(&self) -> Outcome<Vec<(String, i32)>> {
+    pub(super) fn topics(&self) -> ClusterResult<Vec<(String, i32)>> {
         let found = self.metadata(None)?;
         let count = |topic: &MetadataTopic| i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX);
         Ok(found.topics().iter().map(|topic| (topic.name().to_owned(), count(topic))).collect())
     }
 
     /// Returns the low and high watermarks of a partition.
-    pub(super) fn ends(&self, topic: &str, partition: i32) -> Outcome<(Offset, Offset)> {
-        let ends = ask_until(
-            ANSWER_MAX,
-            |left| self.reader.fetch_watermarks(topic, partition, left),
-            |ends| !ends.as_ref().is_err_and(is_moving),
+    pub(super) fn watermarks(&self, topic: &str, partition: i32) -> ClusterResult<(Offset, Offset)> {
+        let watermarks = retry_until(
+            REQUEST_TIMEOUT,
+            |remaining| self.consumer.fetch_watermarks(topic, partition, remaining),
+            |watermarks| !watermarks.as_ref().is_err_and(is_leader_change),
         );
-        ends.map_err(|error| self.failed("fetch the watermarks of a partition", &error))
+        watermarks.map_err(|error| self.classify_error("fetch the watermarks of a partition", &error))
     }
 
     /// Returns those settings of a cluster topic that also apply to local topics.
-    pub(super) fn topic_config(&self, name: &str) -> Outcome<TopicConfig> {
-        Self::config_of(&self.settings(name)?)
+    pub(super) fn topic_config(&self, name: &str) -> ClusterResult<TopicConfig> {
+        Self::parse_topic_config(&self.settings(name)?)
     }
 
     /// Returns a topic's settings without retrying, or the defaults if the cluster does not disclose them. Returns
     /// `None` if the topic no longer exists.
-    pub(super) fn topic_config_or_default(&self, name: &str) -> Outcome<Option<TopicConfig>> {
+    pub(super) fn topic_config_or_default(&self, name: &str) -> ClusterResult<Option<TopicConfig>> {
         match self.describe(name) {
-            Ok(known) if !known.is_empty() => Self::config_of(&known).map(Some),
-            _ if matches!(self.partitions(name), Ok(None)) => Ok(None),
+            Ok(entries_by_key) if !entries_by_key.is_empty() => Self::parse_topic_config(&entries_by_key).map(Some),
+            _ if matches!(self.partition_count(name), Ok(None)) => Ok(None),
             described => described.map(|_| Some(TopicConfig::new())),
         }
     }
 
-    fn config_of(known: &HashMap<String, String>) -> Outcome<TopicConfig> {
+    fn parse_topic_config(entries_by_key: &HashMap<String, String>) -> ClusterResult<TopicConfig> {
         const KEYS: [&str; 6] = [
             "cleanup.policy",
             "max.message.bytes",
@@ -210,76 +213,87 @@ impl Admin {
             "retention.ms",
             "segment.ms",
         ];
-        let settings = KEYS.iter().filter_map(|key| Some((*key, known.get(*key)?.as_str())));
-        TopicConfig::from_properties(settings).map_err(Failure::Lasting)
+        let settings = KEYS.iter().filter_map(|key| Some((*key, entries_by_key.get(*key)?.as_str())));
+        TopicConfig::from_properties(settings).map_err(ClusterFailure::Permanent)
     }
 
     /// Returns the timestamp of the first record at or after `offset`. The caller must have exclusive use of the
     /// consumer.
-    pub(super) fn timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> Outcome<Timestamp> {
-        let failed = |error: KafkaError| self.failed("read a record", &error);
+    pub(super) fn timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> ClusterResult<Timestamp> {
+        let classify_error = |error: KafkaError| self.classify_error("read a record", &error);
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
-            .map_err(failed)?;
-        self.reader.assign(&list).map_err(failed)?;
-        let found = match self.reader.poll(ANSWER_MAX) {
+            .map_err(classify_error)?;
+        self.consumer.assign(&list).map_err(classify_error)?;
+        let found = match self.consumer.poll(REQUEST_TIMEOUT) {
             Some(Ok(message)) => Ok(message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP)),
             Some(Err(KafkaError::PartitionEOF(_))) => Ok(NO_TIMESTAMP),
-            Some(Err(error)) => Err(failed(error)),
-            None => Err(Failure::Passing(cluster_error("timed out while reading a record", true))),
+            Some(Err(error)) => Err(classify_error(error)),
+            None => Err(ClusterFailure::Transient(cluster_error("timed out while reading a record", true))),
         };
-        self.leave()?;
+        self.unassign()?;
         found
     }
 
     /// Returns whether the cluster's record at `offset` has the timestamp, key and value of `record`, or `None` if
     /// there is no record at that offset. The caller must have exclusive use of the consumer.
-    pub(super) fn has(&self, there: &TopicPartition, offset: Offset, record: &Record<'_>) -> Outcome<Option<bool>> {
-        let failed = |error: KafkaError| self.failed("compare a record", &error);
-        let mut wanted = TopicPartitionList::new();
-        wanted.add_partition_offset(there.topic(), there.partition(), KafkaOffset::Offset(offset)).map_err(failed)?;
-        self.reader.assign(&wanted).map_err(failed)?;
-        let is_same = match self.reader.poll(ANSWER_MAX) {
+    pub(super) fn record_matches(
+        &self,
+        partition: &TopicPartition,
+        offset: Offset,
+        record: &Record<'_>,
+    ) -> ClusterResult<Option<bool>> {
+        let classify_error = |error: KafkaError| self.classify_error("compare a record", &error);
+        let mut assignment = TopicPartitionList::new();
+        assignment
+            .add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
+            .map_err(classify_error)?;
+        self.consumer.assign(&assignment).map_err(classify_error)?;
+        let is_same = match self.consumer.poll(REQUEST_TIMEOUT) {
             None => {
-                return Err(Failure::Passing(cluster_error("timed out while reading a record for comparison", true)));
+                return Err(ClusterFailure::Transient(cluster_error(
+                    "timed out while reading a record for comparison",
+                    true,
+                )));
             }
             Some(Err(KafkaError::PartitionEOF(_))) => None,
             Some(found) => {
-                let found = found.map_err(failed)?;
+                let found = found.map_err(classify_error)?;
                 let time = found.timestamp().to_millis().unwrap_or(NO_TIMESTAMP);
-                let here = (record.timestamp(), record.key(), record.value());
-                (found.offset() == offset).then(|| here == (time, found.key(), found.payload()))
+                let local = (record.timestamp(), record.key(), record.value());
+                (found.offset() == offset).then(|| local == (time, found.key(), found.payload()))
             }
         };
-        self.leave()?;
+        self.unassign()?;
         Ok(is_same)
     }
 
     /// Creates a topic on the cluster unless it exists, and returns its partition count there.
-    pub(super) fn ensure_topic(&self, name: &str, partitions: i32, config: &TopicConfig) -> Outcome<i32> {
-        if let Some(there) = self.partitions(name)? {
-            return Ok(there);
+    pub(super) fn ensure_topic(&self, name: &str, partition_count: i32, config: &TopicConfig) -> ClusterResult<i32> {
+        if let Some(existing) = self.partition_count(name)? {
+            return Ok(existing);
         }
-        if self.create(name, partitions, config)? {
-            Ok(partitions)
+        if self.create(name, partition_count, config)? {
+            Ok(partition_count)
         } else {
-            Ok(self.partitions(name)?.unwrap_or(partitions))
+            Ok(self.partition_count(name)?.unwrap_or(partition_count))
         }
     }
 
     /// Creates a topic. Returns `false` if it already exists.
-    pub(super) fn create(&self, name: &str, partitions: i32, config: &TopicConfig) -> Outcome<bool> {
+    pub(super) fn create(&self, name: &str, partition_count: i32, config: &TopicConfig) -> ClusterResult<bool> {
         // Pass only settings that every cluster knows. Retention is among them because records keep their timestamps:
         // with a shorter default retention, the cluster would delete them on arrival.
         let kept = ["cleanup.policy", "max.message.bytes", "message.timestamp.type", "retention.bytes", "retention.ms"];
         let is_kept = |key: &str| kept.contains(&key);
         let settings = config.to_properties();
         let settings = settings.iter().filter(|(key, value)| is_kept(key) && !value.is_empty());
-        let topic = NewTopic::new(name, partitions, TopicReplication::Fixed(-1));
+        let topic = NewTopic::new(name, partition_count, TopicReplication::Fixed(-1));
         let topic = settings.fold(topic, |topic, (key, value)| topic.set(key, value));
-        let options = AdminOptions::new().operation_timeout(Some(ANSWER_MAX)).request_timeout(Some(ANSWER_MAX));
+        let options =
+            AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT));
         let created = pollster::block_on(self.admin.create_topics([&topic], &options));
-        match created.map_err(|error| self.failed("create a topic", &error))?.pop() {
+        match created.map_err(|error| self.classify_error("create a topic", &error))?.pop() {
             None | Some(Ok(_)) => {
                 self.wait_for_topic(name);
                 Ok(true)
@@ -289,7 +303,7 @@ impl Admin {
                 Ok(false)
             }
             Some(Err((_, code))) => {
-                Err(judge(&format!("create topic {name} on the cluster"), &KafkaError::AdminOp(code), None))
+                Err(classify(&format!("create topic {name} on the cluster"), &KafkaError::AdminOp(code), None))
             }
         }
     }
@@ -297,37 +311,43 @@ impl Admin {
     /// Waits until a new topic appears in the metadata, because the controller confirms the creation before the brokers
     /// learn of it. A timeout is not an error: the topic has been created regardless.
     fn wait_for_topic(&self, name: &str) {
-        let _ = ask_until(ANSWER_MAX, |_| self.partitions(name), |found| !matches!(found, Ok(None)));
+        let _ = retry_until(REQUEST_TIMEOUT, |_| self.partition_count(name), |found| !matches!(found, Ok(None)));
     }
 
-    pub(super) fn delete(&self, name: &str) -> Outcome<()> {
-        let options = AdminOptions::new().operation_timeout(Some(ANSWER_MAX)).request_timeout(Some(ANSWER_MAX));
+    pub(super) fn delete(&self, name: &str) -> ClusterResult<()> {
+        let options =
+            AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT));
         let deleted = pollster::block_on(self.admin.delete_topics(&[name], &options));
-        match deleted.map_err(|error| self.failed("delete a topic", &error))?.pop() {
+        match deleted.map_err(|error| self.classify_error("delete a topic", &error))?.pop() {
             None | Some(Ok(_)) => Ok(()),
-            Some(Err((_, code))) => Err(judge(&format!("delete topic {name}"), &KafkaError::AdminOp(code), None)),
+            Some(Err((_, code))) => Err(classify(&format!("delete topic {name}"), &KafkaError::AdminOp(code), None)),
         }
     }
 
     /// Returns all settings of a topic, retrying briefly while the response is empty.
-    pub(super) fn settings(&self, name: &str) -> Outcome<HashMap<String, String>> {
-        let found = ask_until(CATCH_UP, |_| self.describe(name), |found| !found.as_ref().is_ok_and(HashMap::is_empty))?;
+    pub(super) fn settings(&self, name: &str) -> ClusterResult<HashMap<String, String>> {
+        let found = retry_until(
+            STALE_METADATA_TIMEOUT,
+            |_| self.describe(name),
+            |found| !found.as_ref().is_ok_and(HashMap::is_empty),
+        )?;
         if found.is_empty() {
             let text = format!(
                 "could not read the settings of topic {name}: it was deleted, or the DescribeConfigs permission \
                  is missing"
             );
-            return Err(Failure::Passing(cluster_error(text, true)));
+            return Err(ClusterFailure::Transient(cluster_error(text, true)));
         }
         Ok(found)
     }
 
     /// Sends one `DescribeConfigs` request. The map is empty if the cluster rejects it, because the rdkafka crate drops
     /// that error.
-    fn describe(&self, name: &str) -> Outcome<HashMap<String, String>> {
-        let (topic, options) = (ResourceSpecifier::Topic(name), AdminOptions::new().request_timeout(Some(ANSWER_MAX)));
+    fn describe(&self, name: &str) -> ClusterResult<HashMap<String, String>> {
+        let (topic, options) =
+            (ResourceSpecifier::Topic(name), AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT)));
         let described = pollster::block_on(self.admin.describe_configs([&topic], &options));
-        let described = described.map_err(|error| self.failed("read the settings of a topic", &error))?;
+        let described = described.map_err(|error| self.classify_error("read the settings of a topic", &error))?;
         let entries = described.into_iter().filter_map(|found| found.ok()).flat_map(|found| found.entries);
         Ok(entries.filter_map(|entry| Some((entry.name, entry.value?))).collect())
     }

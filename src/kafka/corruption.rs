@@ -8,8 +8,8 @@ use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
-use super::admin::{ANSWER_MAX, Admin};
-use super::failure::{Failure, Outcome, cluster_error};
+use super::admin::{ClusterAdmin, REQUEST_TIMEOUT};
+use super::failure::{ClusterFailure, ClusterResult, cluster_error};
 use crate::error::{Error, ErrorKind};
 use crate::types::{Offset, TopicPartition};
 
@@ -31,17 +31,19 @@ fn reason(error: &KafkaError) -> Option<&'static str> {
     }
 }
 
-impl Admin {
+impl ClusterAdmin {
     /// Reads a partition at `offset`, and returns an error for the next batch if that batch is unreadable. The caller
     /// must have exclusive use of the consumer, with nothing assigned.
-    pub(super) fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Outcome<Option<Error>> {
-        let failed = |error: KafkaError| self.failed("check a batch", &error);
+    pub(super) fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> ClusterResult<Option<Error>> {
+        let failed = |error: KafkaError| self.classify_error("check a batch", &error);
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
             .map_err(failed)?;
-        self.reader.assign(&list).map_err(failed)?;
-        let found = match self.reader.poll(ANSWER_MAX) {
-            None => Err(Failure::Passing(cluster_error("timed out while checking a batch for corruption", true))),
+        self.consumer.assign(&list).map_err(failed)?;
+        let found = match self.consumer.poll(REQUEST_TIMEOUT) {
+            None => {
+                Err(ClusterFailure::Transient(cluster_error("timed out while checking a batch for corruption", true)))
+            }
             Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => Ok(None),
             Some(Err(error)) => match reason(&error).map(str::to_owned) {
                 Some(reason) => {
@@ -50,7 +52,7 @@ impl Admin {
                 None => Err(failed(error)),
             },
         };
-        self.leave()?;
+        self.unassign()?;
         found
     }
 }

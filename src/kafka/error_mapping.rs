@@ -2,23 +2,23 @@
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
-use super::failure::{Failure, cluster_error};
+use super::failure::{ClusterFailure, cluster_error};
 use crate::error::{Error, ErrorKind};
-use crate::producer::Step;
+use crate::producer::TxnOperation;
 use crate::types::TopicPartition;
 
-impl Failure {
+impl ClusterFailure {
     /// Returns the underlying error, whether the failure is transient or permanent.
     pub(super) fn into_error(self) -> Error {
         match self {
-            Failure::Passing(error) | Failure::Lasting(error) => error,
-            Failure::Refused(_) => cluster_error("a record was rejected", false),
+            ClusterFailure::Transient(error) | ClusterFailure::Permanent(error) => error,
+            ClusterFailure::Rejected(_) => cluster_error("a record was rejected", false),
         }
     }
 }
 
 /// Converts the error of a consumer group request. `operation` completes "could not ...".
-pub(super) fn group_error(what: &str, group: &str, error: &KafkaError) -> Error {
+pub(super) fn group_error(operation: &str, group: &str, error: &KafkaError) -> Error {
     use RDKafkaErrorCode::{
         AssignmentLost, Fenced, FencedInstanceId, FencedMemberEpoch, GroupMaxSizeReached, IllegalGeneration,
         InconsistentGroupProtocol, InvalidGroupId, InvalidSessionTimeout, OffsetMetadataTooLarge, PollExceeded,
@@ -38,7 +38,7 @@ pub(super) fn group_error(what: &str, group: &str, error: &KafkaError) -> Error 
         Some(FencedInstanceId | Fenced) => ErrorKind::FencedInstanceId { group: group() },
         Some(InvalidGroupId) => ErrorKind::InvalidGroupId,
         Some(OffsetMetadataTooLarge) => ErrorKind::OffsetMetadataTooLarge { len: 0, limit: 0 },
-        _ => return general_error(what, error),
+        _ => return general_error(operation, error),
     };
     Error::new(kind).caused_by(error.clone())
 }
@@ -73,7 +73,7 @@ pub(super) fn record_error(partition: &TopicPartition, size: usize, limit: usize
 
 /// Returns whether `error` means that a partition's leader or a group's coordinator is changing or not elected yet.
 /// Kafka's Java client retries these errors.
-pub(super) fn is_moving(error: &KafkaError) -> bool {
+pub(super) fn is_leader_change(error: &KafkaError) -> bool {
     use RDKafkaErrorCode::{
         CoordinatorLoadInProgress, CoordinatorNotAvailable, FencedLeaderEpoch, LeaderNotAvailable, NotCoordinator,
         NotLeaderForPartition, OffsetNotAvailable, UnknownLeaderEpoch,
@@ -92,7 +92,7 @@ pub(super) fn is_moving(error: &KafkaError) -> bool {
 }
 
 /// Converts the error of a transactional operation.
-pub(super) fn transaction_error(id: &str, step: Step<'_>, error: &KafkaError) -> Error {
+pub(super) fn transaction_error(id: &str, step: TxnOperation<'_>, error: &KafkaError) -> Error {
     use RDKafkaErrorCode::{
         Conflict, Fenced, FencedInstanceId, IllegalGeneration, InvalidTransactionTimeout, OperationTimedOut,
         ProducerFenced, State, UnknownMemberId,
@@ -100,7 +100,7 @@ pub(super) fn transaction_error(id: &str, step: Step<'_>, error: &KafkaError) ->
     let is_abortable = matches!(error, KafkaError::Transaction(error) if error.txn_requires_abort());
     let kind = match (error.rdkafka_error_code(), step) {
         (Some(Fenced | ProducerFenced), _) => ErrorKind::ProducerFenced { transactional_id: id.to_owned() },
-        (Some(UnknownMemberId | IllegalGeneration | FencedInstanceId), Step::SendOffsets(_, group)) => {
+        (Some(UnknownMemberId | IllegalGeneration | FencedInstanceId), TxnOperation::SendOffsets(_, group)) => {
             return group_error("commit", &group.group_id, error);
         }
         _ if is_abortable => ErrorKind::TransactionAbortable { reason: "the cluster rejected part of the transaction" },
@@ -117,6 +117,6 @@ pub(super) fn transaction_error(id: &str, step: Step<'_>, error: &KafkaError) ->
 }
 
 /// Converts the error of any other request. `operation` completes "could not ...".
-pub(super) fn general_error(what: &str, error: &KafkaError) -> Error {
-    super::failure::judge(what, error, None).into_error()
+pub(super) fn general_error(operation: &str, error: &KafkaError) -> Error {
+    super::failure::classify(operation, error, None).into_error()
 }

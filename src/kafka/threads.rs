@@ -10,43 +10,43 @@ use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::wait::{Deadlines, Timer};
 
 /// Timeout of each poll on a polling thread, and the longest backoff between retries.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-type Work = Box<dyn FnOnce() + Send>;
+type QueuedTask = Box<dyn FnOnce() + Send>;
 
 /// A thread that runs tasks in order. After this handle is dropped, the thread finishes the queued tasks and exits; it
 /// is not joined.
 #[derive(Debug)]
-pub(super) struct Worker(Arc<Line>);
+pub(super) struct WorkerThread(Arc<TaskQueue>);
 
 #[derive(Default)]
-struct Line {
+struct TaskQueue {
     /// The queued tasks, and whether the worker's handle has been dropped.
-    state: Mutex<(VecDeque<Work>, bool)>,
+    state: Mutex<(VecDeque<QueuedTask>, bool)>,
     changed: Condvar,
 }
 
-impl std::fmt::Debug for Line {
+impl std::fmt::Debug for TaskQueue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Line").field("len", &self.state.lock().0.len()).finish_non_exhaustive()
     }
 }
 
-impl Worker {
+impl WorkerThread {
     pub(super) fn start(name: &str) -> Result<Self> {
-        let line = Arc::<Line>::default();
-        let own = Arc::clone(&line);
+        let queue = Arc::<TaskQueue>::default();
+        let own = Arc::clone(&queue);
         spawn(name, move || own.run())?;
-        Ok(Worker(line))
+        Ok(WorkerThread(queue))
     }
 
-    pub(super) fn do_later(&self, work: impl FnOnce() + Send + 'static) {
+    pub(super) fn submit(&self, work: impl FnOnce() + Send + 'static) {
         self.0.state.lock().0.push_back(Box::new(work));
         self.0.changed.notify_one();
     }
 }
 
-impl Line {
+impl TaskQueue {
     fn run(&self) {
         let mut state = self.state.lock();
         loop {
@@ -63,7 +63,7 @@ impl Line {
     }
 }
 
-impl Drop for Worker {
+impl Drop for WorkerThread {
     fn drop(&mut self) {
         self.0.state.lock().1 = true;
         self.0.changed.notify_one();
@@ -72,54 +72,54 @@ impl Drop for Worker {
 
 /// A thread that wakes async tasks at their deadlines.
 #[derive(Debug)]
-pub(super) struct Alarms {
+pub(super) struct TimerThread {
     timer: Arc<Timer>,
     pub(super) deadlines: Arc<Deadlines>,
 }
 
-impl Alarms {
+impl TimerThread {
     pub(super) fn start() -> Result<Self> {
         let timer = Arc::<Timer>::default();
         let deadlines = Deadlines::new(&timer);
         let own = Arc::clone(&timer);
         timer.start();
         spawn("thalweg-kafka-timer", move || own.run(&SystemClock))?;
-        Ok(Alarms { timer, deadlines })
+        Ok(TimerThread { timer, deadlines })
     }
 }
 
-impl Drop for Alarms {
+impl Drop for TimerThread {
     fn drop(&mut self) {
         self.timer.stop();
     }
 }
 
 /// Spawns a thread that calls `poll` repeatedly until `stop` is set. The argument of `poll` is its timeout.
-pub(super) fn keep_looking(
+pub(super) fn spawn_poll_loop(
     name: &str,
-    is_over: &Arc<AtomicBool>,
-    look: impl Fn(Duration) + Send + 'static,
+    stop: &Arc<AtomicBool>,
+    poll: impl Fn(Duration) + Send + 'static,
 ) -> Result<()> {
-    let is_over = Arc::clone(is_over);
+    let stop = Arc::clone(stop);
     spawn(name, move || {
-        while !is_over.load(Ordering::Acquire) {
-            look(LOOK);
+        while !stop.load(Ordering::Acquire) {
+            poll(POLL_INTERVAL);
         }
     })
 }
 
 /// Repeats `request` with exponential backoff until its result satisfies `is_final` or `time` has elapsed, and returns
 /// the last result. `request` receives the remaining time.
-pub(super) fn ask_until<T>(time: Duration, ask: impl Fn(Duration) -> T, is_final: impl Fn(&T) -> bool) -> T {
-    let (end, mut pause) = (SystemClock.instant() + time, Duration::from_millis(5));
-    let left = || end.saturating_duration_since(SystemClock.instant());
+pub(super) fn retry_until<T>(time: Duration, request: impl Fn(Duration) -> T, is_final: impl Fn(&T) -> bool) -> T {
+    let (end, mut backoff) = (SystemClock.instant() + time, Duration::from_millis(5));
+    let remaining = || end.saturating_duration_since(SystemClock.instant());
     loop {
-        let answer = ask(left());
-        if is_final(&answer) || left() <= pause + LOOK {
-            return answer;
+        let result = request(remaining());
+        if is_final(&result) || remaining() <= backoff + POLL_INTERVAL {
+            return result;
         }
-        thread::sleep(pause);
-        pause = LOOK.min(pause * 2);
+        thread::sleep(backoff);
+        backoff = POLL_INTERVAL.min(backoff * 2);
     }
 }
 

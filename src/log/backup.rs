@@ -23,21 +23,21 @@ use super::log::Log;
 use super::producer::snapshot::{encode_snapshot, snapshot_name};
 use super::producer::state::ProducerStates;
 use super::producer::txn_index::copy_aborted_index;
-use super::recovery::decision::Judge;
+use super::recovery::decision::DamageClassifier;
 use super::recovery::quarantine::copy_file;
-use super::view::View;
+use super::view::SegmentList;
 use crate::error::{Error, ErrorKind, Result};
-use crate::segment::{End, ScanOffsets, Segment, SegmentFile, scan_whole, segment_path};
+use crate::segment::{ScanOffsets, Segment, SegmentEnd, SegmentFile, scan_valid_prefix, segment_path};
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::types::{FilePos, Offset};
 
 /// Bytes per write when a segment is copied.
-const PIECE: FilePos = 1 << 20;
+const COPY_CHUNK_BYTES: FilePos = 1 << 20;
 
 /// The number and size of the segments that a backup linked or copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Copied {
+pub(crate) struct BackupStats {
     /// Number of segments that were hard-linked.
     pub(crate) linked: usize,
     /// Number of segments that were copied.
@@ -55,7 +55,7 @@ impl Log {
     /// # Errors
     ///
     /// The error that made this log fail, because the content of its files is then unknown, or an I/O error.
-    pub(crate) fn copy_to(&self, target: &Path) -> Result<Copied> {
+    pub(crate) fn copy_to(&self, target: &Path) -> Result<BackupStats> {
         self.check_failure()?;
         let _copying = self.copying.lock();
         self.seal_rolled()?;
@@ -69,21 +69,21 @@ impl Log {
     ///
     /// `CorruptRecord` at the first batch that is corrupt or missing, or an error of the operating system.
     pub(crate) fn verify_copy(disk: &dyn Disk, dir: &Path, source: &Path) -> Result<()> {
-        let refused = |error| Error::io("verify the backup in", dir, error);
-        let checkpoint = Checkpoint::load(disk, dir).map_err(refused)?.0;
-        let judge = Judge(checkpoint);
+        let io_error = |error| Error::io("verify the backup in", dir, error);
+        let checkpoint = Checkpoint::load(disk, dir).map_err(io_error)?.0;
+        let judge = DamageClassifier(checkpoint);
         let mut bases: Vec<_> =
-            disk.names(dir).map_err(refused)?.iter().filter_map(|name| SegmentFile::Log.base_of(name)).collect();
+            disk.names(dir).map_err(io_error)?.iter().filter_map(|name| SegmentFile::Log.base_of(name)).collect();
         bases.sort_unstable();
-        for (at, base) in bases.iter().copied().enumerate().skip(judge.count_below_start(bases.iter().copied())) {
-            let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read).map_err(refused)?;
-            let len = FilePos::try_from(file.len().map_err(refused)?).unwrap_or(FilePos::MAX);
+        for (index, base) in bases.iter().copied().enumerate().skip(judge.count_below_start(bases.iter().copied())) {
+            let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read).map_err(io_error)?;
+            let len = FilePos::try_from(file.len().map_err(io_error)?).unwrap_or(FilePos::MAX);
             let offsets = ScanOffsets { base, from: base, gaps_below: judge.gaps_below() };
-            let found = scan_whole(&*file, 0..len, offsets, |_, _| {}).map_err(refused)?;
-            let (offset, next) = (found.next_offset, bases.get(at + 1).copied().unwrap_or(judge.vouched_for()));
-            let damage = match found.damage {
+            let scan = scan_valid_prefix(&*file, 0..len, offsets, |_, _| {}).map_err(io_error)?;
+            let (offset, next) = (scan.next_offset, bases.get(index + 1).copied().unwrap_or(judge.guaranteed_end()));
+            let damage = match scan.damage {
                 Some(damage) => damage.to_string(),
-                None if judge.leads_to(offset, next) => continue,
+                None if judge.is_valid_successor(offset, next) => continue,
                 None => format!("the segment ends at offset {offset} instead of {next}"),
             };
             let reason = format!(
@@ -92,21 +92,21 @@ impl Log {
             let error = Error::new(ErrorKind::CorruptRecord { offset, reason });
             return Err(error
                 .at_file(&segment_path(source, base, SegmentFile::Log))
-                .at_file_pos(u64::from(found.valid_end)));
+                .at_file_pos(u64::from(scan.valid_end)));
         }
         Ok(())
     }
 
     /// Backs up the segments of `view`, and retries with the current list if retention has deleted some of them. Each
     /// retry starts at a later offset, so the loop terminates.
-    fn copy_latest(&self, mut view: Arc<View>, recovery_point: Offset, target: &Path) -> Result<Copied> {
+    fn copy_latest(&self, mut view: Arc<SegmentList>, recovery_point: Offset, target: &Path) -> Result<BackupStats> {
         loop {
             let copied = self.copy_view(&view, recovery_point, target);
             let latest = self.view.load_full();
-            let first_base = |view: &View| view.segments().first().map(|segment| segment.base());
+            let first_base = |view: &SegmentList| view.segments().first().map(|segment| segment.base());
             match copied {
                 Err(error) if error.is_not_found() && first_base(&view) < first_base(&latest) => {
-                    remove_segments(&*self.place.disk, target).map_err(|error| {
+                    remove_segments(&*self.context.disk, target).map_err(|error| {
                         Error::io("restart the backup in", target, error).in_partition(self.partition())
                     })?;
                     view = latest;
@@ -116,19 +116,19 @@ impl Log {
         }
     }
 
-    fn copy_view(&self, view: &View, recovery_point: Offset, target: &Path) -> Result<Copied> {
-        let (end_base, end) = end_of_copy(view);
+    fn copy_view(&self, view: &SegmentList, recovery_point: Offset, target: &Path) -> Result<BackupStats> {
+        let (end_base, end) = backup_end(view);
         let first_base = view.segments().first().map_or(end_base, |segment| segment.base());
         let log_start = self.log_start().min(end.offset).max(first_base);
         let count = view.segments().partition_point(|segment| segment.base() <= end_base);
         let segments = view.segments().get(..count).unwrap_or_default();
 
-        let mut copied = Copied::default();
-        for (at, segment) in segments.iter().enumerate() {
-            let may_link = segments.get(at + 1).is_some_and(|next| next.base() <= recovery_point);
+        let mut copied = BackupStats::default();
+        for (index, segment) in segments.iter().enumerate() {
+            let may_link = segments.get(index + 1).is_some_and(|next| next.base() <= recovery_point);
             let len = if segment.base() == end_base { end.file_pos } else { segment.visible().file_pos };
             self.copy_segment(segment, len, target, may_link, &mut copied)
-                .and_then(|()| copy_aborted_index(&self.place, segment.base(), end.offset, target))
+                .and_then(|()| copy_aborted_index(&self.context, segment.base(), end.offset, target))
                 .map_err(|error| {
                     Error::io("copy the segment", &segment.path(), error).in_partition(self.partition())
                 })?;
@@ -136,7 +136,7 @@ impl Log {
         self.copy_snapshot(target, first_base, end.offset).map_err(|error| {
             Error::io("copy the producer snapshot to", target, error).in_partition(self.partition())
         })?;
-        self.write_checkpoint_of_copy(target, log_start, end_base, end)
+        self.write_backup_checkpoint(target, log_start, end_base, end)
             .map_err(|error| Error::io("write the checkpoint", target, error).in_partition(self.partition()))?;
         Ok(copied)
     }
@@ -147,9 +147,9 @@ impl Log {
         len: FilePos,
         target: &Path,
         may_link: bool,
-        copied: &mut Copied,
+        copied: &mut BackupStats,
     ) -> io::Result<()> {
-        let disk = &*self.place.disk;
+        let disk = &*self.context.disk;
         let to = segment_path(target, segment.base(), SegmentFile::Log);
         if may_link && link(disk, &segment.path(), &to, len)? {
             copied.linked += 1;
@@ -161,7 +161,7 @@ impl Log {
         }
         if may_link {
             for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
-                let [from, to] = [&*self.place.dir, target].map(|dir| segment_path(dir, segment.base(), index));
+                let [from, to] = [&*self.context.dir, target].map(|dir| segment_path(dir, segment.base(), index));
                 if copy_file(disk, &from, &to).is_err() {
                     let _ = disk.remove_file(&to); // a missing index is rebuilt
                 }
@@ -174,10 +174,10 @@ impl Log {
     /// the log has producers but no such snapshot, writes an empty snapshot at `first_base`, which forces a full
     /// replay. The directory entry becomes durable with the checkpoint, and the checksum detects torn content.
     fn copy_snapshot(&self, target: &Path, first_base: Offset, end: Offset) -> io::Result<()> {
-        let disk = &*self.place.disk;
-        let (newest, is_needed) = self.writer.lock().producers().snapshot_of_copy(first_base, end);
+        let disk = &*self.context.disk;
+        let (newest, is_needed) = self.writer.lock().producers().snapshot_for_backup(first_base, end);
         if let Some(offset) = newest {
-            let [from, to] = [&*self.place.dir, target].map(|dir| dir.join(snapshot_name(offset)));
+            let [from, to] = [&*self.context.dir, target].map(|dir| dir.join(snapshot_name(offset)));
             if copy_file(disk, &from, &to)? {
                 return Ok(());
             }
@@ -185,22 +185,22 @@ impl Log {
         if !is_needed {
             return Ok(());
         }
-        let nothing = encode_snapshot(&ProducerStates::default());
-        disk.open(&target.join(snapshot_name(first_base)), OpenMode::Create)?.write_at(&nothing, 0)
+        let empty_snapshot = encode_snapshot(&ProducerStates::default());
+        disk.open(&target.join(snapshot_name(first_base)), OpenMode::Create)?.write_at(&empty_snapshot, 0)
     }
 
     /// Writes the checkpoint of the backup. It must be the last file written, because it declares the segments durable.
-    fn write_checkpoint_of_copy(&self, dir: &Path, log_start: Offset, base: Offset, end: End) -> io::Result<()> {
+    fn write_backup_checkpoint(&self, dir: &Path, log_start: Offset, base: Offset, end: SegmentEnd) -> io::Result<()> {
         let checkpoint = Checkpoint {
             recovery_point: end.offset,
             log_start,
-            cleaner_offset: self.cleaning.offset().min(end.offset),
+            cleaner_offset: self.cleaner_state.offset().min(end.offset),
             gaps_below: self.gaps_below().min(end.offset),
             log_end: end.offset,
             active_base: base,
             active_size: end.file_pos,
         };
-        checkpoint.store(&*self.place.disk, dir)
+        checkpoint.store(&*self.context.disk, dir)
     }
 }
 
@@ -208,10 +208,10 @@ impl Log {
 ///
 /// If an empty segment starts at the high watermark, it becomes the last one: after an offset gap, only its file name
 /// records the log end offset.
-fn end_of_copy(view: &View) -> (Offset, End) {
+fn backup_end(view: &SegmentList) -> (Offset, SegmentEnd) {
     let (base, end) = view.high_watermark();
     let has_next = view.segments().iter().any(|segment| base < segment.base() && segment.base() == end.offset);
-    if has_next { (end.offset, End { offset: end.offset, file_pos: 0 }) } else { (base, end) }
+    if has_next { (end.offset, SegmentEnd { offset: end.offset, file_pos: 0 }) } else { (base, end) }
 }
 
 /// Deletes all segment and index files in `dir`.
@@ -248,11 +248,11 @@ fn copy_content(disk: &dyn Disk, segment: &Arc<Segment>, len: FilePos, to: &Path
     }
     let reader = segment.reader()?;
     let file = disk.open(to, OpenMode::Create)?;
-    let mut at = 0;
-    while at < len {
-        let end = len.min(at.saturating_add(PIECE));
-        file.write_at(&reader.bytes(at..end)?, u64::from(at))?;
-        at = end;
+    let mut position = 0;
+    while position < len {
+        let end = len.min(position.saturating_add(COPY_CHUNK_BYTES));
+        file.write_at(&reader.bytes(position..end)?, u64::from(position))?;
+        position = end;
     }
     file.sync(SyncPoint::Backup)
 }
@@ -261,13 +261,13 @@ fn copy_content(disk: &dyn Disk, segment: &Arc<Segment>, len: FilePos, to: &Path
 mod tests {
     use super::*;
     use crate::config::TopicConfig;
-    use crate::log::{LeftBy, LogPlace};
+    use crate::log::{LastShutdown, LogContext};
     use crate::record::{BatchBuilder, Compression};
     use crate::sys::{OpenFiles, RealDisk};
     use crate::types::TopicPartition;
 
     fn open(dir: &Path) -> Log {
-        let place = LogPlace {
+        let context = LogContext {
             partition: TopicPartition::new("t", 0),
             dir: dir.into(),
             disk: Arc::new(RealDisk::default()),
@@ -278,7 +278,7 @@ mod tests {
             config: TopicConfig::new().internal_segment_bytes(300),
             gaps_below: Offset::MAX,
         };
-        Log::open(place, LeftBy::Close).unwrap().0
+        Log::open(context, LastShutdown::Close).unwrap().0
     }
 
     #[test]

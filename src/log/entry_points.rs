@@ -4,11 +4,13 @@
 
 use std::ops::Range;
 
-use super::clean::{self, Cleanable, Cleaned, Cleaner, CleaningMemory, Pace, UnfinishedOffsets, Urgency};
-use super::flush::group_commit::Turn;
+use super::clean::{
+    self, CleanableRange, Cleaner, CleanerMemory, CleanerStats, CleanerThrottle, ReclaimUrgency, UnfinishedOffsets,
+};
+use super::flush::group_commit::SyncLeader;
 use super::log::Log;
 use super::producer::state::ProducerState;
-use super::retention::delete_segments::{OldestSegment, Removed};
+use super::retention::delete_segments::{OldestSegment, RetentionStats};
 use crate::error::Result;
 use crate::types::{Offset, Timestamp};
 
@@ -18,44 +20,44 @@ impl Log {
     /// See [`Syncing::sync_to`](super::flush::group_commit::Syncing::sync_to) for the errors.
     #[inline]
     pub(crate) fn sync_to(&self, target: Offset) -> Result<()> {
-        self.syncing.sync_to(self, target)
+        self.group_commit.sync_to(self, target)
     }
 
     /// Joins or leads a group commit, and waits for its fsync.
     ///
-    /// See [`Syncing::sync_after`](super::flush::group_commit::Syncing::sync_after).
+    /// See [`Syncing::commit_group`](super::flush::group_commit::Syncing::commit_group).
     #[inline]
-    pub(crate) fn sync_after(
+    pub(crate) fn commit_group(
         &self,
         target: Option<Offset>,
         write: impl FnOnce(),
-        hand_over: impl FnOnce() -> bool,
+        delegate: impl FnOnce() -> bool,
     ) -> Result<()> {
-        self.syncing.sync_after(self, target, write, hand_over)
+        self.group_commit.commit_group(self, target, write, delegate)
     }
 
     /// Becomes the sync leader, unless a sync is running or waiting to run, or the log has failed.
     #[inline]
-    pub(crate) fn try_turn(&self) -> Option<Turn<'_>> {
-        self.syncing.try_turn(self)
+    pub(crate) fn try_lead_sync(&self) -> Option<SyncLeader<'_>> {
+        self.group_commit.try_lead(self)
     }
 
     /// Becomes the sync leader of the group that is waiting for the next fsync, if there is one.
     #[inline]
-    pub(crate) fn take_over(&self) -> Option<Turn<'_>> {
-        self.syncing.take_over(self)
+    pub(crate) fn take_over_sync(&self) -> Option<SyncLeader<'_>> {
+        self.group_commit.take_over(self)
     }
 
     /// Returns whether a group of threads is waiting for the next fsync to start.
     #[cfg(test)]
-    pub(crate) fn has_forming_group(&self) -> bool {
-        self.syncing.has_forming_group()
+    pub(crate) fn has_waiting_sync_group(&self) -> bool {
+        self.group_commit.has_waiting_group()
     }
 
     /// Syncs the logs of all `leaders` concurrently, and returns one result for each, in the same order.
     #[inline]
-    pub(crate) fn sync_together(turns: &[Turn<'_>]) -> Vec<Result<()>> {
-        Turn::sync_together(turns)
+    pub(crate) fn sync_together(leaders: &[SyncLeader<'_>]) -> Vec<Result<()>> {
+        SyncLeader::sync_together(leaders)
     }
 
     /// Syncs and indexes the rolled segments, and advances the recovery point.
@@ -82,14 +84,14 @@ impl Log {
 
     /// Returns whether the log has data from a killed process that has not yet been verified to be on disk.
     #[inline]
-    pub(crate) fn has_inherited(&self) -> bool {
-        self.inherited.is_left()
+    pub(crate) fn has_unverified_tail(&self) -> bool {
+        self.unverified_tail.is_pending()
     }
 
     /// Returns whether another thread is verifying the data from a killed process, which can take seconds.
     #[inline]
-    pub(crate) fn is_settling(&self) -> bool {
-        self.inherited.is_settling()
+    pub(crate) fn is_verifying_tail(&self) -> bool {
+        self.unverified_tail.is_verifying()
     }
 
     /// Durably advances the log start offset to `before`, and returns the log start offset.
@@ -102,8 +104,8 @@ impl Log {
 
     /// Deletes the segments that exceed `retention.bytes` or, if `expire_by_age` is set, `retention.ms`.
     #[inline]
-    pub(crate) fn enforce_retention(&self, now: Timestamp, ages_count: bool) -> Result<Removed> {
-        self.retention.enforce_retention(self, now, ages_count)
+    pub(crate) fn enforce_retention(&self, now: Timestamp, expire_by_age: bool) -> Result<RetentionStats> {
+        self.retention.enforce_retention(self, now, expire_by_age)
     }
 
     /// Returns the first segment if it may be evicted.
@@ -116,7 +118,7 @@ impl Log {
 
     /// Deletes a segment that [`oldest_segment`](Log::oldest_segment) returned, unless it has been deleted since.
     #[inline]
-    pub(crate) fn remove_oldest(&self, oldest: OldestSegment, now: Timestamp) -> Result<Removed> {
+    pub(crate) fn remove_oldest(&self, oldest: OldestSegment, now: Timestamp) -> Result<RetentionStats> {
         self.retention.remove_oldest(self, oldest, now)
     }
 
@@ -128,14 +130,14 @@ impl Log {
 
     /// Records how far all share groups have durably finished, for `retention.share.hold`.
     #[inline]
-    pub(crate) fn note_shared(&self, unfinished: &UnfinishedOffsets) {
-        self.retention.note_shared(unfinished);
+    pub(crate) fn record_share_progress(&self, unfinished: &UnfinishedOffsets) {
+        self.retention.record_share_progress(unfinished);
     }
 
     /// Records that a share group starts at `start` or is reset to it, so that the records from there on are retained.
     #[inline]
-    pub(crate) fn note_share_begins(&self, start: Offset) {
-        self.retention.note_share_begins(start);
+    pub(crate) fn on_share_group_start(&self, start: Offset) {
+        self.retention.on_share_group_start(start);
     }
 
     /// Returns the number of times that a share group has started or been reset on this log.
@@ -146,7 +148,7 @@ impl Log {
 
     /// Returns the range that compaction may clean at `now`, or `None` if the log is not compacted or not writable.
     #[inline]
-    pub(crate) fn cleanable(&self, now: Timestamp) -> Result<Option<Cleanable>> {
+    pub(crate) fn cleanable(&self, now: Timestamp) -> Result<Option<CleanableRange>> {
         clean::cleanable(self, now)
     }
 
@@ -154,8 +156,13 @@ impl Log {
     ///
     /// See [`Cleaner::clean`] for the errors.
     #[inline]
-    pub(crate) fn clean(&self, memory: CleaningMemory, now: Timestamp, pace: &Pace<'_>) -> Result<Cleaned> {
-        Cleaner::begin(self).map_or(Ok(Cleaned::default()), |cleaner| cleaner.clean(memory, now, pace))
+    pub(crate) fn clean(
+        &self,
+        memory: CleanerMemory,
+        now: Timestamp,
+        throttle: &CleanerThrottle<'_>,
+    ) -> Result<CleanerStats> {
+        Cleaner::begin(self).map_or(Ok(CleanerStats::default()), |cleaner| cleaner.clean(memory, now, throttle))
     }
 
     /// Rewrites a queue's segments without their finished jobs, and returns the bytes freed.
@@ -165,7 +172,7 @@ impl Log {
     pub(crate) fn remove_finished(
         &self,
         unfinished: &UnfinishedOffsets,
-        urgency: Urgency,
+        urgency: ReclaimUrgency,
         now: Timestamp,
     ) -> Result<u64> {
         clean::remove_finished(self, unfinished, urgency, now)

@@ -18,36 +18,38 @@
 use std::io;
 
 use super::flush::checkpoint::Checkpoint;
-use super::log::{Log, LogPlace, Start};
+use super::log::{Log, LogContext, RecoveredState};
 use super::recovery::swap_files::LeftoverPlan;
-use super::view::View;
+use super::view::SegmentList;
 use crate::error::{Error, ErrorKind, Result};
-use crate::segment::{End, SWAP, ScanOffsets, Segment, SegmentFile, SegmentFollower, scan_whole, with_suffix};
+use crate::segment::{
+    SWAP, ScanOffsets, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix,
+};
 use crate::sync::Arc;
 use crate::sys::{OpenMode, SyncPoint};
 use crate::types::{Durability, FilePos, Offset};
 
 /// The state of a log that another process writes.
 #[derive(Debug)]
-pub(super) struct Following {
+pub(super) struct FollowerState {
     /// Tracks the growth of the active segment.
     follower: SegmentFollower,
     /// The segment files that existed when the segment list was built.
-    known: Vec<FileId>,
+    known_files: Vec<SegmentFileId>,
     /// The content of `partition.metadata`, which distinguishes this directory from a later one with the same name.
     identity: Vec<u8>,
 }
 
 /// A segment file in a directory listing.
 #[derive(Clone, Copy)]
-struct Found {
-    id: FileId,
+struct ListedSegment {
+    id: SegmentFileId,
     len: FilePos,
 }
 
 /// The identity of a segment file, which distinguishes it from a later file with the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct FileId {
+struct SegmentFileId {
     base: Offset,
     inode: u64,
     /// Whether the file has the `.swap` suffix of a replacement.
@@ -60,18 +62,18 @@ impl Log {
     /// # Errors
     ///
     /// An I/O error if the directory or a segment cannot be read.
-    pub(crate) fn open_read_only(mut place: LogPlace) -> Result<Self> {
-        let identity = identity(&place)?;
-        let (looked, known, gaps_below) = Looking::look_until_it_holds(&place, None)?;
-        place.gaps_below = gaps_below;
-        let (view, Some(follower)) = looked else {
+    pub(crate) fn open_read_only(mut context: LogContext) -> Result<Self> {
+        let identity = identity(&context)?;
+        let (scanned, known_files, gaps_below) = DirectoryScan::scan_until_stable(&context, None)?;
+        context.gaps_below = gaps_below;
+        let (view, Some(follower)) = scanned else {
             return Err(Error::illegal_state("internal error: the read-only log has no active segment to follow")
-                .in_partition(&place.partition));
+                .in_partition(&context.partition));
         };
         let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
         let active = Arc::clone(view.active());
-        let mut log = Log::new(place, sealed, active, Start::of_an_empty_log()); // `refresh` loads the rest
-        log.following = Some(Following { follower, known, identity }.into());
+        let mut log = Log::new(context, sealed, active, RecoveredState::empty()); // `refresh` loads the rest
+        log.follower_state = Some(FollowerState { follower, known_files, identity }.into());
         log.fail(Error::illegal_state("the directory was opened for reading only"));
         log.refresh()?;
         if let Err(error) = log.check_end() {
@@ -96,12 +98,12 @@ impl Log {
     /// batch that is still being written, or that its process never finished, is not an error. Does nothing for a log
     /// that this process owns.
     pub(crate) fn check_end(&self) -> Result<()> {
-        let Some(following) = &self.following else { return Ok(()) };
-        let durable = checkpoint(&self.place).map_or(0, |checkpoint| checkpoint.recovery_point);
+        let Some(follower_state) = &self.follower_state else { return Ok(()) };
+        let durable = checkpoint(&self.context).map_or(0, |checkpoint| checkpoint.recovery_point);
         self.refresh()?;
-        let follower = &mut following.lock().follower;
-        let is_damaged = follower.ends_in_damage(shows_durable_only(&self.place));
-        let is_damaged = is_damaged.map_err(|error| refused(&self.place, follower.segment().base(), error))?;
+        let follower = &mut follower_state.lock().follower;
+        let is_damaged = follower.ends_in_damage(shows_durable_only(&self.context));
+        let is_damaged = is_damaged.map_err(|error| read_error(&self.context, follower.segment().base(), error))?;
         let offset = self.log_end();
         let reason = if is_damaged {
             "the batch at this offset is invalid, and more data follows it".to_owned()
@@ -110,7 +112,7 @@ impl Log {
         } else {
             return Ok(());
         };
-        let path = self.place.segment(follower.segment().base()).path(SegmentFile::Log);
+        let path = self.context.segment(follower.segment().base()).path(SegmentFile::Log);
         Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).at_file(&path).in_partition(self.partition()))
     }
 
@@ -121,24 +123,24 @@ impl Log {
     ///
     /// An I/O error. The records that were visible before remain readable.
     pub(crate) fn refresh(&self) -> Result<()> {
-        let Some(following) = &self.following else { return Ok(()) };
-        let following = &mut *following.lock();
+        let Some(follower_state) = &self.follower_state else { return Ok(()) };
+        let follower_state = &mut *follower_state.lock();
         // Read before the listing, so that the segments which it declares sealed were already sealed when they were
         // listed.
-        let checkpoint = checkpoint(&self.place);
-        let found = list(&self.place)?;
+        let checkpoint = checkpoint(&self.context);
+        let listed = list(&self.context)?;
         let view = self.view.load_full();
-        if ids(&found) == following.known && !following.is_outgrown(&found) {
-            catch_up(&self.place, &mut following.follower, checkpoint)?;
+        if ids(&listed) == follower_state.known_files && !follower_state.is_outgrown(&listed) {
+            catch_up(&self.context, &mut follower_state.follower, checkpoint)?;
         } else {
-            let ((view, follower), known, gaps_below) =
-                Looking::look_until_it_holds(&self.place, Some((&view, following)))?;
+            let ((view, follower), known_files, gaps_below) =
+                DirectoryScan::scan_until_stable(&self.context, Some((&view, follower_state)))?;
             // Apply all changes or none, and none from another log that has since taken the directory's name.
-            check_identity(&self.place, following)?;
-            following.known = known;
+            check_identity(&self.context, follower_state)?;
+            follower_state.known_files = known_files;
             match follower {
-                Some(follower) => following.follower = follower,
-                None => catch_up(&self.place, &mut following.follower, checkpoint)?,
+                Some(follower) => follower_state.follower = follower,
+                None => catch_up(&self.context, &mut follower_state.follower, checkpoint)?,
             }
             self.view.allow_gaps_below(gaps_below); // before publishing segments with gaps
             self.view.replace(&self.writer.lock(), view);
@@ -151,94 +153,101 @@ impl Log {
 
     /// Checks that the directory still belongs to this log, and not to a recreated topic. Segments are opened by name
     /// on first read, so they could otherwise come from the new topic.
-    pub(super) fn check_followed(&self) -> Result<()> {
-        self.following.as_ref().map_or(Ok(()), |following| check_identity(&self.place, &following.lock()))
+    pub(super) fn check_directory_identity(&self) -> Result<()> {
+        self.follower_state
+            .as_ref()
+            .map_or(Ok(()), |follower_state| check_identity(&self.context, &follower_state.lock()))
     }
 }
 
-impl Following {
+impl FollowerState {
     /// Returns the segment in `view` that corresponds to a listed file, if there is one.
-    fn segment(&self, found: &Found, view: &View) -> Option<Arc<Segment>> {
-        let same = view.segments().iter().find(|segment| segment.base() == found.id.base);
-        same.filter(|_| self.known.contains(&found.id)).map(Arc::clone)
+    fn segment(&self, listed: &ListedSegment, view: &SegmentList) -> Option<Arc<Segment>> {
+        let same = view.segments().iter().find(|segment| segment.base() == listed.id.base);
+        same.filter(|_| self.known_files.contains(&listed.id)).map(Arc::clone)
     }
 
     /// Returns whether the last file has outgrown its memory map.
-    fn is_outgrown(&self, found: &[Found]) -> bool {
-        found.last().is_some_and(|last| self.follower.is_too_small_for(last.len))
+    fn is_outgrown(&self, listed: &[ListedSegment]) -> bool {
+        listed.last().is_some_and(|last| self.follower.is_too_small_for(last.len))
     }
 }
 
 /// One pass that builds a segment list from a directory listing.
-struct Looking<'a> {
-    place: &'a LogPlace,
+struct DirectoryScan<'a> {
+    context: &'a LogContext,
     /// The checkpoint from before the listing, so that the segments which it declares sealed were already sealed then.
     checkpoint: Option<Checkpoint>,
 }
 
 /// The segment list, and a new follower for the last segment if the previous follower cannot be reused.
-type Looked = (View, Option<SegmentFollower>);
+type ScannedSegments = (SegmentList, Option<SegmentFollower>);
 
-impl Looking<'_> {
+impl DirectoryScan<'_> {
     /// Scans the directory, and repeats if a file has appeared before its last segment meanwhile. A listing takes
     /// several system calls, and can miss files that are renamed during it. Also returns the listed files, and the
     /// offset below which there may be gaps.
-    fn look_until_it_holds(
-        place: &LogPlace,
-        before: Option<(&View, &Following)>,
-    ) -> Result<(Looked, Vec<FileId>, Offset)> {
+    fn scan_until_stable(
+        context: &LogContext,
+        before: Option<(&SegmentList, &FollowerState)>,
+    ) -> Result<(ScannedSegments, Vec<SegmentFileId>, Offset)> {
         loop {
-            let checkpoint = checkpoint(place);
-            let found = list(place)?;
+            let checkpoint = checkpoint(context);
+            let listed = list(context)?;
             // Read after the listing, because the owner allows a gap in the checkpoint before it creates one.
-            let gaps_below = self::checkpoint(place).map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
-            let place = LogPlace { gaps_below, ..place.clone() };
-            let Some(files) = without_replaced(&place, &found, checkpoint)? else { continue };
-            let looked = Looking { place: &place, checkpoint }.look(&files, before);
-            let now = list(&place)?;
-            let last_base = found.last().map_or(0, |last| last.id.base);
-            let is_known = |file: &Found| last_base < file.id.base || found.iter().any(|found| found.id == file.id);
+            let gaps_below = self::checkpoint(context).map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
+            let context = LogContext { gaps_below, ..context.clone() };
+            let Some(files) = without_replaced(&context, &listed, checkpoint)? else { continue };
+            let scanned = DirectoryScan { context: &context, checkpoint }.build_view(&files, before);
+            let now = list(&context)?;
+            let last_base = listed.last().map_or(0, |last| last.id.base);
+            let is_known =
+                |file: &ListedSegment| last_base < file.id.base || listed.iter().any(|listed| listed.id == file.id);
             if now.iter().all(is_known) {
-                return Ok((looked?, ids(&found), gaps_below));
+                return Ok((scanned?, ids(&listed), gaps_below));
             }
         }
     }
 
     /// Builds the segment list for these files, and reuses the open segments from `before`.
-    fn look(&self, found: &[Found], before: Option<(&View, &Following)>) -> Result<Looked> {
-        let Some((last, others)) = found.split_last() else {
+    fn build_view(
+        &self,
+        listed: &[ListedSegment],
+        before: Option<(&SegmentList, &FollowerState)>,
+    ) -> Result<ScannedSegments> {
+        let Some((last, others)) = listed.split_last() else {
             let reason = "the directory of the partition has no segment";
-            return Err(Error::storage(reason).at_file(&self.place.dir).in_partition(&self.place.partition));
+            return Err(Error::storage(reason).at_file(&self.context.dir).in_partition(&self.context.partition));
         };
-        let next_bases = others.iter().skip(1).map(|found| found.id.base).chain([last.id.base]);
-        let sealed = others.iter().zip(next_bases).map(|(found, next_base)| {
-            let known = before.and_then(|(view, following)| {
-                following.segment(found, view).filter(|segment| !Arc::ptr_eq(segment, view.active()))
+        let next_bases = others.iter().skip(1).map(|listed| listed.id.base).chain([last.id.base]);
+        let sealed = others.iter().zip(next_bases).map(|(listed, next_base)| {
+            let known_files = before.and_then(|(view, follower_state)| {
+                follower_state.segment(listed, view).filter(|segment| !Arc::ptr_eq(segment, view.active()))
             });
-            known.map_or_else(|| self.open_sealed(found, next_base), Ok)
+            known_files.map_or_else(|| self.open_sealed(listed, next_base), Ok)
         });
         let sealed = sealed.collect::<Result<Vec<_>>>()?;
-        let followed = before.and_then(|(view, following)| {
-            let is_followed = |segment: &Arc<Segment>| Arc::ptr_eq(segment, following.follower.segment());
-            following.segment(last, view).filter(is_followed).filter(|_| !following.is_outgrown(found))
+        let followed = before.and_then(|(view, follower_state)| {
+            let is_followed = |segment: &Arc<Segment>| Arc::ptr_eq(segment, follower_state.follower.segment());
+            follower_state.segment(last, view).filter(is_followed).filter(|_| !follower_state.is_outgrown(listed))
         });
         if let Some(active) = followed {
-            return Ok((View::new(sealed, active), None));
+            return Ok((SegmentList::new(sealed, active), None));
         }
         // Map twice the size of a file that exceeds `segment.bytes`, so that it is not remapped after every append.
-        let capacity = self.place.segment_bytes().max(last.len.saturating_mul(2).min(i32::MAX as FilePos));
+        let capacity = self.context.segment_bytes().max(last.len.saturating_mul(2).min(i32::MAX as FilePos));
         let durable_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
-        let mut follower = SegmentFollower::new(self.place.segment(last.id.base), capacity, durable_below)
-            .map_err(|error| refused(self.place, last.id.base, error))?;
-        catch_up(self.place, &mut follower, self.checkpoint)?;
-        Ok((View::new(sealed, Arc::clone(follower.segment())), Some(follower)))
+        let mut follower = SegmentFollower::new(self.context.segment(last.id.base), capacity, durable_below)
+            .map_err(|error| read_error(self.context, last.id.base, error))?;
+        catch_up(self.context, &mut follower, self.checkpoint)?;
+        Ok((SegmentList::new(sealed, Arc::clone(follower.segment())), Some(follower)))
     }
 
     /// Opens a segment that has a successor. It was completely written before the successor was created.
-    fn open_sealed(&self, found: &Found, next_base: Offset) -> Result<Arc<Segment>> {
-        let FileId { base, inode, is_swap } = found.id;
-        let place = self.place.segment(base);
-        let (disk, path) = (&self.place.disk, place.path(SegmentFile::Log));
+    fn open_sealed(&self, listed: &ListedSegment, next_base: Offset) -> Result<Arc<Segment>> {
+        let SegmentFileId { base, inode, is_swap } = listed.id;
+        let segment_context = self.context.segment(base);
+        let (disk, path) = (&self.context.disk, segment_context.path(SegmentFile::Log));
         let path = if is_swap { with_suffix(&path, SWAP) } else { path };
         let finished_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.active_base);
         let measure = || -> io::Result<FilePos> {
@@ -247,49 +256,57 @@ impl Looking<'_> {
                 return Ok(len); // durable, and without a preallocated tail
             }
             let file = disk.open(&path, OpenMode::Read)?;
-            let offsets = ScanOffsets { base: place.base, from: place.base, gaps_below: place.gaps_below };
-            let batches = scan_whole(&*file, 0..len, offsets, |_, _| {})?;
-            if shows_durable_only(self.place) {
+            let offsets = ScanOffsets {
+                base: segment_context.base,
+                from: segment_context.base,
+                gaps_below: segment_context.gaps_below,
+            };
+            let batches = scan_valid_prefix(&*file, 0..len, offsets, |_, _| {})?;
+            if shows_durable_only(self.context) {
                 file.sync(SyncPoint::FollowedSegment)?;
-                disk.sync_dir(&self.place.dir, SyncPoint::FollowedSegmentName)?;
+                disk.sync_dir(&self.context.dir, SyncPoint::FollowedSegmentName)?;
             }
             Ok(batches.valid_end)
         };
         let file_pos = match measure() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => found.len, // deleted meanwhile, so reads will fail
-            measured => measured.map_err(|error| refused(self.place, base, error))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => listed.len, // deleted meanwhile, so reads will fail
+            measured => measured.map_err(|error| read_error(self.context, base, error))?,
         };
         // If its batches end before the next base offset, a fetch reports the missing records.
-        Ok(Arc::new(Segment::open_file(place, End { offset: next_base, file_pos }, inode, is_swap)))
+        Ok(Arc::new(Segment::open_file(segment_context, SegmentEnd { offset: next_base, file_pos }, inode, is_swap)))
     }
 }
 
 /// Exposes the batches that the owner has appended so far. With durability `fsync`, syncs them first.
-fn catch_up(place: &LogPlace, follower: &mut SegmentFollower, checkpoint: Option<Checkpoint>) -> Result<()> {
+fn catch_up(context: &LogContext, follower: &mut SegmentFollower, checkpoint: Option<Checkpoint>) -> Result<()> {
     let base = follower.segment().base();
-    follower.set_durable_end(checkpoint.filter(|known| known.active_base == base).and_then(|known| known.anchor()));
-    follower.catch_up(shows_durable_only(place)).map_err(|error| refused(place, base, error))
+    follower.set_durable_end(
+        checkpoint
+            .filter(|known_files| known_files.active_base == base)
+            .and_then(|known_files| known_files.recovery_position()),
+    );
+    follower.catch_up(shows_durable_only(context)).map_err(|error| read_error(context, base, error))
 }
 
-fn shows_durable_only(place: &LogPlace) -> bool {
-    place.config.get_durability() == Durability::Fsync
+fn shows_durable_only(context: &LogContext) -> bool {
+    context.config.get_durability() == Durability::Fsync
 }
 
-fn refused(place: &LogPlace, base: Offset, error: io::Error) -> Error {
-    let path = place.segment(base).path(SegmentFile::Log);
-    Error::io("read the segment", &path, error).in_partition(&place.partition)
+fn read_error(context: &LogContext, base: Offset, error: io::Error) -> Error {
+    let path = context.segment(base).path(SegmentFile::Log);
+    Error::io("read the segment", &path, error).in_partition(&context.partition)
 }
 
-fn checkpoint(place: &LogPlace) -> Option<Checkpoint> {
-    Checkpoint::load(&*place.disk, &place.dir).ok()?.0
+fn checkpoint(context: &LogContext) -> Option<Checkpoint> {
+    Checkpoint::load(&*context.disk, &context.dir).ok()?.0
 }
 
 /// Name of Kafka's file with the topic id, which never changes during the life of a partition.
 pub(crate) const PARTITION_METADATA: &str = "partition.metadata";
 
-fn identity(place: &LogPlace) -> Result<Vec<u8>> {
+fn identity(context: &LogContext) -> Result<Vec<u8>> {
     let read = || -> io::Result<Vec<u8>> {
-        let file = place.disk.open(&place.dir.join(PARTITION_METADATA), OpenMode::Read)?;
+        let file = context.disk.open(&context.dir.join(PARTITION_METADATA), OpenMode::Read)?;
         let mut content = vec![0; 256]; // longer than any `partition.metadata`
         let read = file.read_at(&mut content, 0)?;
         content.truncate(read);
@@ -297,72 +314,76 @@ fn identity(place: &LogPlace) -> Result<Vec<u8>> {
     };
     match read() {
         // An imported partition may lack the file, whereas a deleted partition has no directory either.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => place.disk.list(&place.dir).map(|_| Vec::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => context.disk.list(&context.dir).map(|_| Vec::new()),
         content => content,
     }
-    .map_err(|error| not_there(place, error))
+    .map_err(|error| directory_error(context, error))
 }
 
-fn check_identity(place: &LogPlace, following: &Following) -> Result<()> {
-    if identity(place)? == following.identity {
+fn check_identity(context: &LogContext, follower_state: &FollowerState) -> Result<()> {
+    if identity(context)? == follower_state.identity {
         return Ok(());
     }
-    Err(unknown(place))
+    Err(unknown_partition(context))
 }
 
 /// Converts an error about the directory. A missing directory means that the partition was deleted.
-fn not_there(place: &LogPlace, error: io::Error) -> Error {
+fn directory_error(context: &LogContext, error: io::Error) -> Error {
     match error.kind() {
-        io::ErrorKind::NotFound => unknown(place),
-        _ => Error::io("read the directory of the partition", &place.dir, error).in_partition(&place.partition),
+        io::ErrorKind::NotFound => unknown_partition(context),
+        _ => Error::io("read the directory of the partition", &context.dir, error).in_partition(&context.partition),
     }
 }
 
-fn unknown(place: &LogPlace) -> Error {
-    let (topic, partition) = (place.partition.topic().to_owned(), place.partition.partition());
+fn unknown_partition(context: &LogContext) -> Error {
+    let (topic, partition) = (context.partition.topic().to_owned(), context.partition.partition());
     Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: Some(partition) })
 }
 
-fn list(place: &LogPlace) -> Result<Vec<Found>> {
-    let entries = place.disk.list(&place.dir).map_err(|error| not_there(place, error))?;
+fn list(context: &LogContext) -> Result<Vec<ListedSegment>> {
+    let entries = context.disk.list(&context.dir).map_err(|error| directory_error(context, error))?;
     let base_of = |name: &str, suffix| SegmentFile::Log.base_of(name.strip_suffix(suffix)?);
     let segments = entries.iter().filter(|entry| !entry.is_dir).filter_map(|entry| {
         let swapped = base_of(&entry.name, SWAP);
         let base = SegmentFile::Log.base_of(&entry.name).or(swapped)?;
-        let id = FileId { base, inode: entry.inode, is_swap: swapped.is_some() };
-        Some(Found { id, len: FilePos::try_from(entry.len).ok()? })
+        let id = SegmentFileId { base, inode: entry.inode, is_swap: swapped.is_some() };
+        Some(ListedSegment { id, len: FilePos::try_from(entry.len).ok()? })
     });
-    let mut found: Vec<_> = segments.collect();
-    found.sort_unstable_by_key(|found| (found.id.base, found.id.is_swap));
-    Ok(found)
+    let mut listed: Vec<_> = segments.collect();
+    listed.sort_unstable_by_key(|listed| (listed.id.base, listed.id.is_swap));
+    Ok(listed)
 }
 
 /// Returns the files that recovery would keep as segments, or `None` if the owner has renamed or removed one meanwhile.
-fn without_replaced(place: &LogPlace, found: &[Found], checkpoint: Option<Checkpoint>) -> Result<Option<Vec<Found>>> {
-    if !found.iter().any(|file| file.id.is_swap) {
-        return Ok(Some(found.to_vec()));
+fn without_replaced(
+    context: &LogContext,
+    listed: &[ListedSegment],
+    checkpoint: Option<Checkpoint>,
+) -> Result<Option<Vec<ListedSegment>>> {
+    if !listed.iter().any(|file| file.id.is_swap) {
+        return Ok(Some(listed.to_vec()));
     }
-    let entries = place.disk.list(&place.dir).map_err(|error| not_there(place, error))?;
+    let entries = context.disk.list(&context.dir).map_err(|error| directory_error(context, error))?;
     let names: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
     // The plan must be based on the same files as the listing.
-    let is_listed = |file: &Found| {
+    let is_listed = |file: &ListedSegment| {
         let name = format!("{:020}.log{}", file.id.base, if file.id.is_swap { SWAP } else { "" });
         names.binary_search(&name).is_ok()
     };
-    if !found.iter().all(is_listed) {
+    if !listed.iter().all(is_listed) {
         return Ok(None);
     }
-    let plan = match LeftoverPlan::of(&*place.disk, &place.dir, &names, checkpoint) {
+    let plan = match LeftoverPlan::examine(&*context.disk, &context.dir, &names, checkpoint) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        plan => plan.map_err(|error| not_there(place, error))?,
+        plan => plan.map_err(|error| directory_error(context, error))?,
     };
-    let counts = |file: &&Found| match file.id {
-        FileId { base, is_swap: true, .. } => plan.installs(base),
-        FileId { base, .. } => !plan.replaces(base) && !plan.superseded.contains(&base),
+    let is_current = |file: &&ListedSegment| match file.id {
+        SegmentFileId { base, is_swap: true, .. } => plan.installs(base),
+        SegmentFileId { base, .. } => !plan.replaces(base) && !plan.superseded.contains(&base),
     };
-    Ok(Some(found.iter().filter(counts).copied().collect()))
+    Ok(Some(listed.iter().filter(is_current).copied().collect()))
 }
 
-fn ids(found: &[Found]) -> Vec<FileId> {
-    found.iter().map(|found| found.id).collect()
+fn ids(listed: &[ListedSegment]) -> Vec<SegmentFileId> {
+    listed.iter().map(|listed| listed.id).collect()
 }

@@ -15,7 +15,7 @@ use crate::types::Offset;
 pub(crate) const LEADER_EPOCHS: &str = "leader-epoch-checkpoint";
 
 /// Maximum number of bytes to read, which suffices for hundreds of thousands of truncations.
-const LEN_MAX: usize = 1 << 24;
+const FILE_BYTES_MAX: usize = 1 << 24;
 
 /// The leader epochs and the first offset of each. Both strictly increase, as in Kafka's `LeaderEpochCheckpointFile`.
 ///
@@ -31,7 +31,7 @@ pub(crate) struct LeaderEpochs {
 }
 
 /// The problem reported for an empty file, which Kafka creates before the first epoch.
-pub(super) const EMPTY: &str = "it is empty";
+pub(super) const EMPTY_FILE_PROBLEM: &str = "it is empty";
 
 impl LeaderEpochs {
     /// Reads the file. A missing or invalid file yields the first epoch, because no record depends on it. The second
@@ -41,12 +41,12 @@ impl LeaderEpochs {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((LeaderEpochs::default(), None)),
             file => file?,
         };
-        let mut content = vec![0; usize::try_from(file.len()?).unwrap_or(LEN_MAX).min(LEN_MAX)];
+        let mut content = vec![0; usize::try_from(file.len()?).unwrap_or(FILE_BYTES_MAX).min(FILE_BYTES_MAX)];
         let read = file.read_at(&mut content, 0)?;
         let text = String::from_utf8_lossy(content.get(..read).unwrap_or_default());
         Ok(match LeaderEpochs::from_text(&text) {
             Ok(epochs) => (epochs, None),
-            Err(what) => (LeaderEpochs::default(), Some(what)),
+            Err(problem) => (LeaderEpochs::default(), Some(problem)),
         })
     }
 
@@ -59,7 +59,7 @@ impl LeaderEpochs {
     /// Parses the content of the file, or describes why it is invalid.
     pub(crate) fn from_text(text: &str) -> Result<Self, String> {
         if text.is_empty() {
-            return Err(EMPTY.to_owned());
+            return Err(EMPTY_FILE_PROBLEM.to_owned());
         }
         let mut lines = text.lines();
         if lines.next() != Some("0") {
@@ -95,7 +95,7 @@ impl LeaderEpochs {
     }
 
     /// Creates a history with the single `epoch`, which starts at offset `start`.
-    pub(crate) fn since(epoch: i32, start: Offset) -> Self {
+    pub(crate) fn starting_at(epoch: i32, start: Offset) -> Self {
         LeaderEpochs { entries: vec![(epoch, start)] }
     }
 
@@ -105,7 +105,7 @@ impl LeaderEpochs {
     }
 
     /// Returns the epoch of the record at `offset`, if it is known.
-    pub(crate) fn at(&self, offset: Offset) -> Option<i32> {
+    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<i32> {
         self.entries.iter().rev().find(|(_, start)| *start <= offset).map(|(epoch, _)| *epoch)
     }
 
@@ -124,7 +124,7 @@ impl LeaderEpochs {
 
     /// Returns the epochs after a truncation to `log_end`. Epochs from that offset on are dropped, and a new one starts
     /// there that is larger than all earlier ones.
-    pub(crate) fn raised_at(&self, log_end: Offset) -> Self {
+    pub(crate) fn after_truncation(&self, log_end: Offset) -> Self {
         let mut entries = self.entries.clone();
         if entries.is_empty() {
             entries.push((0, 0));
@@ -139,7 +139,7 @@ impl LeaderEpochs {
 
     /// Returns whether the latest epoch was started by a truncation to `offset`, rather than by the creation of the
     /// log.
-    pub(crate) fn has_cut_at(&self, offset: Offset) -> bool {
+    pub(crate) fn was_truncated_at(&self, offset: Offset) -> bool {
         self.entries.last().is_some_and(|(epoch, start)| *epoch > 0 && *start == offset)
     }
 }
@@ -156,17 +156,17 @@ mod tests {
     fn epochs_round_trip_through_text_and_resolve_by_offset() {
         let epochs = LeaderEpochs::from_text("0\n2\n0 0\n3 100\n").unwrap();
         assert_eq!(epochs.to_text(), "0\n2\n0 0\n3 100\n");
-        assert_eq!([0, 99, 100, 500].map(|offset| epochs.at(offset)), [Some(0), Some(0), Some(3), Some(3)]);
-        assert_eq!(LeaderEpochs::default().at(1), None);
+        assert_eq!([0, 99, 100, 500].map(|offset| epochs.epoch_at(offset)), [Some(0), Some(0), Some(3), Some(3)]);
+        assert_eq!(LeaderEpochs::default().epoch_at(1), None);
     }
 
     #[test]
     fn truncation_starts_previously_unused_epoch() {
         let epochs = LeaderEpochs::from_text("0\n2\n0 0\n3 100\n").unwrap();
-        assert_eq!(epochs.raised_at(150).to_text(), "0\n3\n0 0\n3 100\n4 150\n");
-        assert_eq!(epochs.raised_at(100).to_text(), "0\n2\n0 0\n4 100\n");
-        assert_eq!(epochs.raised_at(0).to_text(), "0\n1\n4 0\n");
-        assert_eq!(LeaderEpochs::default().raised_at(7).to_text(), "0\n2\n0 0\n1 7\n");
+        assert_eq!(epochs.after_truncation(150).to_text(), "0\n3\n0 0\n3 100\n4 150\n");
+        assert_eq!(epochs.after_truncation(100).to_text(), "0\n2\n0 0\n4 100\n");
+        assert_eq!(epochs.after_truncation(0).to_text(), "0\n1\n4 0\n");
+        assert_eq!(LeaderEpochs::default().after_truncation(7).to_text(), "0\n2\n0 0\n1 7\n");
     }
 
     #[test]
@@ -174,14 +174,14 @@ mod tests {
         let epochs = LeaderEpochs::from_text("0\n3\n1 0\n3 100\n4 150\n").unwrap();
         let ends = [0, 1, 2, 3, 4, 5].map(|epoch| epochs.end_of(epoch, 170));
         assert_eq!(ends, [Some((0, 0)), Some((1, 100)), Some((1, 100)), Some((3, 150)), Some((4, 170)), None]);
-        assert_eq!(LeaderEpochs::since(0, 0).end_of(0, 7), Some((0, 7)));
+        assert_eq!(LeaderEpochs::starting_at(0, 0).end_of(0, 7), Some((0, 7)));
     }
 
     #[test]
     fn epoch_saturates_at_i32_max() {
         let epochs = LeaderEpochs::from_text("0\n2\n0 0\n2147483647 100\n").unwrap();
         for log_end in [150, 100, 50, 0] {
-            let raised = epochs.raised_at(log_end);
+            let raised = epochs.after_truncation(log_end);
             assert_eq!(LeaderEpochs::from_text(&raised.to_text()).as_ref(), Ok(&raised), "{log_end}");
             assert_eq!(raised.latest(), i32::MAX);
         }
@@ -190,10 +190,10 @@ mod tests {
     #[test]
     fn truncation_epoch_is_distinguished_from_initial_epoch() {
         let epochs = LeaderEpochs::from_text("0\n1\n0 0\n").unwrap();
-        assert!(!epochs.has_cut_at(0) && !LeaderEpochs::default().has_cut_at(0));
+        assert!(!epochs.was_truncated_at(0) && !LeaderEpochs::default().was_truncated_at(0));
         for log_end in [0, 7] {
-            let raised = epochs.raised_at(log_end);
-            assert!(raised.has_cut_at(log_end) && !raised.has_cut_at(log_end + 1), "{log_end}");
+            let raised = epochs.after_truncation(log_end);
+            assert!(raised.was_truncated_at(log_end) && !raised.was_truncated_at(log_end + 1), "{log_end}");
         }
     }
 

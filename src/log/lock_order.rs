@@ -9,7 +9,7 @@ use crate::sync::{Mutex, MutexGuard};
 
 /// The locks of a log, in acquisition order. A thread holds the locks of only one log at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place {
+pub(super) enum LockRank {
     /// Held for the duration of a compaction run.
     Cleaning,
     /// Held during a backup, and while compaction replaces segments.
@@ -26,37 +26,37 @@ pub(super) enum Place {
 
 /// A mutex with a rank in the lock order.
 #[derive(Debug)]
-pub(super) struct Ordered<T> {
-    place: Place,
+pub(super) struct RankedMutex<T> {
+    rank: LockRank,
     lock: Mutex<T>,
 }
 
-impl<T> Ordered<T> {
-    pub(super) fn new(place: Place, content: T) -> Self {
-        Ordered { place, lock: Mutex::new(content) }
+impl<T> RankedMutex<T> {
+    pub(super) fn new(rank: LockRank, content: T) -> Self {
+        RankedMutex { rank, lock: Mutex::new(content) }
     }
 
     #[inline]
-    pub(super) fn lock(&self) -> OrderedGuard<'_, T> {
-        let held = Held::after_all(self.place); // checked before blocking, which could deadlock
-        OrderedGuard { content: self.lock.lock(), _held: held }
+    pub(super) fn lock(&self) -> RankedGuard<'_, T> {
+        let held = HeldRank::check_and_record(self.rank); // checked before blocking, which could deadlock
+        RankedGuard { content: self.lock.lock(), _held: held }
     }
 
     /// Takes the lock if it is free. This never blocks, so it may be called in any order.
-    pub(super) fn try_lock(&self) -> Option<OrderedGuard<'_, T>> {
+    pub(super) fn try_lock(&self) -> Option<RankedGuard<'_, T>> {
         let content = self.lock.try_lock()?;
-        Some(OrderedGuard { content, _held: Held::note(self.place) })
+        Some(RankedGuard { content, _held: HeldRank::record(self.rank) })
     }
 }
 
-/// The guard of an [`Ordered`] lock, which releases it on drop.
+/// The guard of an [`RankedMutex`] lock, which releases it on drop.
 #[derive(Debug)]
-pub(super) struct OrderedGuard<'a, T> {
+pub(super) struct RankedGuard<'a, T> {
     content: MutexGuard<'a, T>,
-    _held: Held,
+    _held: HeldRank,
 }
 
-impl<T> Deref for OrderedGuard<'_, T> {
+impl<T> Deref for RankedGuard<'_, T> {
     type Target = T;
 
     #[inline]
@@ -65,7 +65,7 @@ impl<T> Deref for OrderedGuard<'_, T> {
     }
 }
 
-impl<T> DerefMut for OrderedGuard<'_, T> {
+impl<T> DerefMut for RankedGuard<'_, T> {
     #[inline]
     fn deref_mut(&mut self) -> &mut T {
         &mut self.content
@@ -74,52 +74,52 @@ impl<T> DerefMut for OrderedGuard<'_, T> {
 
 /// A token that records that this thread holds a lock. It is zero-sized without debug assertions.
 #[derive(Debug)]
-struct Held {
+struct HeldRank {
     #[cfg(debug_assertions)]
-    place: Place,
+    rank: LockRank,
 }
 
 #[cfg(debug_assertions)]
 thread_local! {
     /// One bit for each rank whose lock this thread holds.
-    static HELD: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
+    static HELD_RANKS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
 }
 
 #[cfg(debug_assertions)]
-impl Held {
-    fn after_all(place: Place) -> Self {
-        let held = HELD.get();
+impl HeldRank {
+    fn check_and_record(rank: LockRank) -> Self {
+        let held = HELD_RANKS.get();
         assert!(
-            held >> place as u32 == 0,
-            "lock order violated: {place:?} was requested by a thread that holds the ranks {held:#b}; see \
+            held >> rank as u32 == 0,
+            "lock order violated: {rank:?} was requested by a thread that holds the ranks {held:#b}; see \
              `log::lock_order`"
         );
-        Held::note(place)
+        HeldRank::record(rank)
     }
 
-    fn note(place: Place) -> Self {
-        HELD.set(HELD.get() | 1 << place as u32);
-        Held { place }
+    fn record(rank: LockRank) -> Self {
+        HELD_RANKS.set(HELD_RANKS.get() | 1 << rank as u32);
+        HeldRank { rank }
     }
 }
 
 #[cfg(debug_assertions)]
-impl Drop for Held {
+impl Drop for HeldRank {
     fn drop(&mut self) {
-        HELD.set(HELD.get() & !(1 << self.place as u32));
+        HELD_RANKS.set(HELD_RANKS.get() & !(1 << self.rank as u32));
     }
 }
 
 #[cfg(not(debug_assertions))]
-impl Held {
+impl HeldRank {
     #[inline]
-    fn after_all(_place: Place) -> Self {
-        Held {}
+    fn check_and_record(_rank: LockRank) -> Self {
+        HeldRank {}
     }
 
     #[inline]
-    fn note(_place: Place) -> Self {
-        Held {}
+    fn record(_rank: LockRank) -> Self {
+        HeldRank {}
     }
 }
 
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn out_of_order_lock_acquisition_panics() {
-        let (first, second) = (Ordered::new(Place::Sealing, 1), Ordered::new(Place::Writing, 2));
+        let (first, second) = (RankedMutex::new(LockRank::Sealing, 1), RankedMutex::new(LockRank::Writing, 2));
         for _ in 0..2 {
             let (sealing, writing) = (first.lock(), second.lock());
             assert_eq!(*sealing + *writing, 3);

@@ -3,25 +3,25 @@
 use std::io;
 use std::path::Path;
 
-use super::clean::Cleaning;
+use super::clean::CleanerState;
 use super::counts::LogCounts;
-use super::flush::group_commit::Syncing;
-use super::flush::seal::{Anchor, Checkpointer, Seal};
-use super::follow::Following;
+use super::flush::group_commit::GroupCommit;
+use super::flush::seal::{Checkpointer, RecoveryPosition, SealScope};
+use super::follow::FollowerState;
 use super::leader_epochs::LeaderEpochs;
-use super::lock_order::{Ordered, Place};
-use super::producer::aborted_txns::TransactionList;
-use super::producer::manager::Producers;
+use super::lock_order::{LockRank, RankedMutex};
+use super::producer::aborted_txns::TransactionTracker;
+use super::producer::manager::ProducerStateManager;
 use super::producer::ongoing_txns::OpenTransactions;
 use super::reader_view::ReaderView;
-use super::recovery::unverified_tail::Inherited;
+use super::recovery::unverified_tail::UnverifiedTail;
 use super::retention::delete_segments::Retention;
-use super::retention::usage::Usage;
-use super::view::View;
-use super::writer::Writer;
+use super::retention::usage::DiskUsage;
+use super::view::SegmentList;
+use super::writer::LogWriter;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
-use crate::segment::{End, Segment, SegmentPlace};
+use crate::segment::{Segment, SegmentContext, SegmentEnd};
 use crate::sync::{Arc, ArcSwap, Mutex, OnceLock};
 use crate::sys::{Disk, OpenFiles, Reserve, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
@@ -32,26 +32,26 @@ use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 /// implemented by the component that starts it. Locks are taken in the order of [`lock_order`](super::lock_order).
 #[derive(Debug)]
 pub(crate) struct Log {
-    pub(super) place: LogPlace,
+    pub(super) context: LogContext,
     /// The topic's settings. Replaced under the writer lock. A reader that sees a stale value behaves as if it had run
     /// earlier.
     pub(super) config: ArcSwap<TopicConfig>,
-    pub(super) writer: Ordered<Writer>,
+    pub(super) writer: RankedMutex<LogWriter>,
     pub(super) view: ReaderView,
-    pub(super) syncing: Syncing,
+    pub(super) group_commit: GroupCommit,
     pub(super) checkpointer: Checkpointer,
     pub(super) retention: Retention,
-    pub(super) cleaning: Cleaning,
+    pub(super) cleaner_state: CleanerState,
     /// Held during a backup and while compaction replaces segments, because a backup accesses the segments by file name.
-    pub(super) copying: Ordered<()>,
+    pub(super) copying: RankedMutex<()>,
     /// The leader epochs. Appended batches get the latest one.
     pub(super) epochs: LeaderEpochs,
     /// Data that a killed process wrote, and that may be only in the page cache.
-    pub(super) inherited: Inherited,
+    pub(super) unverified_tail: UnverifiedTail,
     /// The state for following the owning process, if this process only reads the log.
-    pub(super) following: Option<Mutex<Following>>,
+    pub(super) follower_state: Option<Mutex<FollowerState>>,
     /// The uncommitted transactions, built when a reader first needs them.
-    pub(super) transactions: TransactionList,
+    pub(super) aborted_transactions: TransactionTracker,
     pub(super) open_transactions: OpenTransactions,
     /// The reason why appends are rejected. Set once, for example by damage, a failed sync, a torn write or a panic.
     pub(super) failure: OnceLock<Error>,
@@ -59,13 +59,13 @@ pub(crate) struct Log {
 
 /// The directory of a log, the resources that it shares with other logs, and its topic's settings when it was opened.
 #[derive(Clone, Debug)]
-pub(crate) struct LogPlace {
+pub(crate) struct LogContext {
     pub(crate) partition: TopicPartition,
     pub(crate) dir: Arc<Path>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) open_files: Arc<OpenFiles>,
     /// The total size of all logs. This log contributes its [`size`](Log::size) until it is abandoned.
-    pub(crate) usage: Arc<Usage>,
+    pub(crate) usage: Arc<DiskUsage>,
     /// Disk space reserved for writes that must succeed on a full disk.
     pub(crate) reserve: Arc<Reserve>,
     /// Whether appends to this log may use the reserve.
@@ -79,30 +79,30 @@ pub(crate) struct LogPlace {
 
 /// The state that recovery determines for a log, apart from its segments.
 #[derive(Debug)]
-pub(super) struct Start {
+pub(super) struct RecoveredState {
     pub(super) log_start: Offset,
     pub(super) recovery_point: Offset,
     /// All offsets below this one have been compacted.
     pub(super) cleaner_offset: Offset,
     /// The file position of the recovery point, if the checkpoint records one.
-    pub(super) anchor: Option<Anchor>,
+    pub(super) recovery_position: Option<RecoveryPosition>,
     /// The leader epochs, which are never empty. New batches get the latest one.
     pub(super) epochs: LeaderEpochs,
     pub(super) damaged: Vec<DamagedRange>,
-    pub(super) producers: Producers,
+    pub(super) producers: ProducerStateManager,
 }
 
-impl Start {
+impl RecoveredState {
     /// Returns the state of a log that has never had a record.
-    pub(super) fn of_an_empty_log() -> Self {
-        Start {
+    pub(super) fn empty() -> Self {
+        RecoveredState {
             log_start: 0,
             recovery_point: 0,
             cleaner_offset: 0,
-            anchor: None,
-            epochs: LeaderEpochs::since(0, 0),
+            recovery_position: None,
+            epochs: LeaderEpochs::starting_at(0, 0),
             damaged: Vec::new(),
-            producers: Producers::none(),
+            producers: ProducerStateManager::empty(),
         }
     }
 }
@@ -118,39 +118,44 @@ pub(super) struct DamagedRange {
 
 impl Log {
     /// Creates a log from recovered segments, which are intact and durable except for the damaged ranges in `start`.
-    pub(super) fn new(place: LogPlace, sealed: Vec<Arc<Segment>>, active: Arc<Segment>, start: Start) -> Self {
+    pub(super) fn new(
+        context: LogContext,
+        sealed: Vec<Arc<Segment>>,
+        active: Arc<Segment>,
+        start: RecoveredState,
+    ) -> Self {
         let end = active.written();
         let failure = start.damaged.first().map(|damaged| OnceLock::from(damaged.error.clone())).unwrap_or_default();
         Log {
-            config: ArcSwap::from_pointee(place.config.clone()),
-            writer: Ordered::new(Place::Writing, Writer::new(Arc::clone(&active), start.producers)),
-            view: ReaderView::new(View::new(sealed, active), start.log_start, place.gaps_below, start.damaged),
-            syncing: Syncing::new(end.offset),
-            checkpointer: Checkpointer::new(start.recovery_point, start.anchor),
+            config: ArcSwap::from_pointee(context.config.clone()),
+            writer: RankedMutex::new(LockRank::Writing, LogWriter::new(Arc::clone(&active), start.producers)),
+            view: ReaderView::new(SegmentList::new(sealed, active), start.log_start, context.gaps_below, start.damaged),
+            group_commit: GroupCommit::new(end.offset),
+            checkpointer: Checkpointer::new(start.recovery_point, start.recovery_position),
             retention: Retention::new(),
-            cleaning: Cleaning::new(start.cleaner_offset),
-            copying: Ordered::new(Place::Copying, ()),
-            inherited: Inherited::default(),
+            cleaner_state: CleanerState::new(start.cleaner_offset),
+            copying: RankedMutex::new(LockRank::Copying, ()),
+            unverified_tail: UnverifiedTail::default(),
             epochs: start.epochs,
-            following: None,
-            transactions: TransactionList::default(),
+            follower_state: None,
+            aborted_transactions: TransactionTracker::default(),
             open_transactions: OpenTransactions::new(end.offset),
             failure,
-            place,
+            context,
         }
     }
 
     /// Creates an empty log whose directory does not exist yet. It can be read, but appends need a log from
     /// [`open`](Log::open), which creates the files.
-    pub(crate) fn without_files(mut place: LogPlace) -> Self {
-        place.gaps_below = 0;
-        let segment = Segment::open(place.segment(0), End { offset: 0, file_pos: 0 });
-        Log::new(place, Vec::new(), Arc::new(segment), Start::of_an_empty_log())
+    pub(crate) fn without_files(mut context: LogContext) -> Self {
+        context.gaps_below = 0;
+        let segment = Segment::open(context.segment(0), SegmentEnd { offset: 0, file_pos: 0 });
+        Log::new(context, Vec::new(), Arc::new(segment), RecoveredState::empty())
     }
 
     /// Returns the partition that this log belongs to.
     pub(crate) fn partition(&self) -> &TopicPartition {
-        &self.place.partition
+        &self.context.partition
     }
 
     /// Returns the log start offset: the first offset that clients may read.
@@ -160,22 +165,22 @@ impl Log {
 
     /// Returns the high watermark: the end (exclusive) of the records that readers can see.
     pub(crate) fn high_watermark(&self) -> Offset {
-        self.at_least_damaged(self.view.load().high_watermark().1.offset)
+        self.extend_past_damage(self.view.load().high_watermark().1.offset)
     }
 
     /// Returns the log end offset, which the next record will get.
     pub(crate) fn log_end(&self) -> Offset {
-        self.at_least_damaged(self.view.load().log_end())
+        self.extend_past_damage(self.view.load().log_end())
     }
 
     /// Raises `end` past all damaged ranges. Their records were durable once, so their offsets count as used.
-    pub(super) fn at_least_damaged(&self, end: Offset) -> Offset {
+    pub(super) fn extend_past_damage(&self, end: Offset) -> Offset {
         self.view.damaged().iter().map(|damaged| damaged.to).fold(end, Offset::max)
     }
 
     /// Returns the offset below which all records are known to be durable.
     pub(crate) fn durable(&self) -> Offset {
-        self.syncing.durable()
+        self.group_commit.durable()
     }
 
     /// Returns the offset below which there may be offset gaps. Must be called after the segment list is loaded.
@@ -185,7 +190,7 @@ impl Log {
 
     /// Returns the leader epoch in which the record at `offset` was appended, if it is known.
     pub(crate) fn leader_epoch_at(&self, offset: Offset) -> Option<i32> {
-        self.epochs.at(offset)
+        self.epochs.epoch_at(offset)
     }
 
     /// Returns the latest leader epoch up to `epoch`, and the offset at which it ends. Returns `None` if the log has
@@ -206,48 +211,48 @@ impl Log {
 
     /// Marks the log as failed, so that it rejects all further appends. Keeps and returns the first such error.
     pub(crate) fn fail(&self, error: Error) -> Error {
-        self.place.open_files.running.remove(); // forces full recovery at the next open
-        self.refuse_appends(error)
+        self.context.open_files.running.remove(); // forces full recovery at the next open
+        self.reject_appends(error)
     }
 
-    fn refuse_appends(&self, error: Error) -> Error {
+    fn reject_appends(&self, error: Error) -> Error {
         self.failure.get_or_init(|| error.in_partition(self.partition())).clone()
     }
 
     /// Tells a running compaction to stop and prevents later ones, without waiting. Its throttle should return promptly
     /// from now on.
-    pub(crate) fn forbid_cleaning(&self) {
-        self.cleaning.forbid();
+    pub(crate) fn request_cleaner_stop(&self) {
+        self.cleaner_state.request_stop();
     }
 
     /// Syncs everything, writes the index files and the checkpoint, and rejects further appends.
     pub(crate) fn close(&self) -> Result<()> {
         self.retention.close();
-        self.cleaning.stop();
-        if !self.view.damaged().is_empty() || self.following.is_some() {
+        self.cleaner_state.stop();
+        if !self.view.damaged().is_empty() || self.follower_state.is_some() {
             return Ok(()); // a damaged or read-only log has not been modified
         }
         if self.writer.lock().close() {
             return Ok(());
         }
         self.sync_to(self.log_end())?;
-        self.checkpointer.seal(self, Seal::All)
+        self.checkpointer.seal(self, SealScope::All)
     }
 
     /// Stops all access to the log's directory by path, because the directory is about to be deleted and another log
     /// may then get its name. Later operations fail with `reason`, and running ones have finished on return. Existing
     /// slices stay readable. Must be called only once.
     pub(crate) fn abandon(&self, reason: Error, now: Timestamp) {
-        self.refuse_appends(reason);
+        self.reject_appends(reason);
         self.retention.close();
-        self.cleaning.stop();
+        self.cleaner_state.stop();
         self.writer.lock().close();
-        drop(self.checkpointer.begin_sealing());
-        self.writer.lock().let_go(); // Windows cannot rename a directory with open files
+        drop(self.checkpointer.lock_sealing());
+        self.writer.lock().release_file(); // Windows cannot rename a directory with open files
         for segment in self.view.load().segments() {
-            self.place.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
+            self.context.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
         }
-        self.place.usage.remove(self.size());
+        self.context.usage.remove(self.size());
     }
 
     /// Returns whether the log has been closed.
@@ -269,7 +274,7 @@ impl Log {
     }
 
     /// Converts the error of a segment sync. Fails the log, unless the cause is only a lack of file descriptors.
-    pub(super) fn not_synced(&self, segment: &Segment, error: io::Error) -> Error {
+    pub(super) fn on_sync_error(&self, segment: &Segment, error: io::Error) -> Error {
         if is_out_of_handles(&error) {
             return Error::io("open the directory of", &segment.path(), error).in_partition(self.partition());
         }
@@ -277,15 +282,15 @@ impl Log {
     }
 
     /// Returns whether a transaction that starts at `first` was written by thalweg, rather than imported with the log.
-    pub(crate) fn is_written_here(&self, first: Offset) -> bool {
-        self.place.gaps_below <= first
+    pub(crate) fn is_local_transaction(&self, first: Offset) -> bool {
+        self.context.gaps_below <= first
     }
 }
 
-impl LogPlace {
+impl LogContext {
     /// Returns the location and settings of the segment with base offset `base`.
-    pub(super) fn segment(&self, base: Offset) -> SegmentPlace {
-        SegmentPlace {
+    pub(super) fn segment(&self, base: Offset) -> SegmentContext {
+        SegmentContext {
             disk: Arc::clone(&self.disk),
             open_files: Arc::clone(&self.open_files),
             dir: Arc::clone(&self.dir),

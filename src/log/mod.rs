@@ -66,32 +66,34 @@ mod tests;
 mod view;
 mod writer;
 
-pub(crate) use clean::{Cleanable, Cleaned, CleaningMemory, Pace, UnfinishedOffsets, Urgency};
+pub(crate) use clean::{
+    CleanableRange, CleanerMemory, CleanerStats, CleanerThrottle, ReclaimUrgency, UnfinishedOffsets,
+};
 pub(crate) use counts::LogCounts;
-pub(crate) use decode::buffer_pool::Inflating;
-pub(crate) use decode::completed_fetch::RecordQueue;
+pub(crate) use decode::buffer_pool::PooledDecompressor;
+pub(crate) use decode::completed_fetch::CompletedFetch;
 #[cfg(feature = "kafka")]
 pub(crate) use decode::memory_records::ReceivedRecords;
 pub use decode::record_batches::{BatchRecords, RecordBatches};
 pub use decode::records::{Records, RecordsIter};
 #[cfg(feature = "server")]
-pub(crate) use fetch::file_region::InFile;
+pub(crate) use fetch::file_region::FileRegion;
 pub use fetch::list_offsets::{OffsetSpec, TimestampOffset};
 pub use fetch::read::Fetched;
-pub(crate) use fetch::read::{FetchBudget, Stop};
+pub(crate) use fetch::read::{FetchBudget, FetchStop};
 pub(crate) use fetch::read_ahead::ReadAhead;
 pub(crate) use flush::checkpoint::{CHECKPOINT_COPY, CHECKPOINT_FILE, Checkpoint};
-pub(crate) use flush::group_commit::Turn;
+pub(crate) use flush::group_commit::SyncLeader;
 pub(crate) use follow::PARTITION_METADATA;
 pub(crate) use leader_epochs::{LEADER_EPOCHS, LeaderEpochs};
-pub(crate) use log::{Log, LogPlace};
+pub(crate) use log::{Log, LogContext};
 pub use producer::aborted_txns::AbortedTransaction;
 pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot, snapshot_offset};
-pub(crate) use recovery::decision::{Found, Judge};
-pub(crate) use recovery::quarantine::{CORRUPT, copy_file, keep_end, set_aside};
-pub(crate) use recovery::recover::LeftBy;
+pub(crate) use recovery::decision::{DamageClassifier, DamageKind};
+pub(crate) use recovery::quarantine::{CORRUPT, copy_file, quarantine_file, quarantine_range};
+pub(crate) use recovery::recover::LastShutdown;
 pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
 pub(crate) use recovery::swap_files::LeftoverPlan;
-pub(crate) use retention::delete_segments::{OldestSegment, Removed};
-pub(crate) use retention::usage::Usage;
-pub(crate) use writer::Appended;
+pub(crate) use retention::delete_segments::{OldestSegment, RetentionStats};
+pub(crate) use retention::usage::DiskUsage;
+pub(crate) use writer::AppendInfo;

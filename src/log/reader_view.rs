@@ -1,8 +1,8 @@
 //! The state of a log that readers access without a lock.
 
 use super::log::DamagedRange;
-use super::view::View;
-use super::writer::Writer;
+use super::view::SegmentList;
+use super::writer::LogWriter;
 use crate::sync::{Arc, ArcSwap, AtomicI64, Guard, Ordering};
 use crate::types::Offset;
 
@@ -10,7 +10,7 @@ use crate::types::Offset;
 #[derive(Debug)]
 pub(super) struct ReaderView {
     /// The segment list, loaded once per fetch. A stale one only hides the newest segment.
-    segments: ArcSwap<View>,
+    segments: ArcSwap<SegmentList>,
     /// The first offset that clients may read. Raised after it has been written to the checkpoint. A stale value lets a
     /// reader see records that are being deleted.
     log_start: AtomicI64,
@@ -22,7 +22,7 @@ pub(super) struct ReaderView {
 }
 
 impl ReaderView {
-    pub(super) fn new(view: View, log_start: Offset, gaps_below: Offset, damaged: Vec<DamagedRange>) -> Self {
+    pub(super) fn new(view: SegmentList, log_start: Offset, gaps_below: Offset, damaged: Vec<DamagedRange>) -> Self {
         ReaderView {
             segments: ArcSwap::from_pointee(view),
             log_start: AtomicI64::new(log_start),
@@ -33,19 +33,19 @@ impl ReaderView {
 
     /// Returns the segment list for brief use. Holding the guard slows down the next replacement.
     #[inline]
-    pub(super) fn load(&self) -> Guard<Arc<View>> {
+    pub(super) fn load(&self) -> Guard<Arc<SegmentList>> {
         self.segments.load()
     }
 
     /// Returns the segment list for longer use.
     #[inline]
-    pub(super) fn load_full(&self) -> Arc<View> {
+    pub(super) fn load_full(&self) -> Arc<SegmentList> {
         self.segments.load_full()
     }
 
     /// Publishes a new segment list. The `_writer` argument proves that the caller holds the writer lock, so no other
     /// thread has replaced the list from which the new one was derived.
-    pub(super) fn replace(&self, _writer: &Writer, view: View) {
+    pub(super) fn replace(&self, _writer: &LogWriter, view: SegmentList) {
         self.segments.store(Arc::new(view));
     }
 

@@ -3,10 +3,10 @@
 //! They are replaced under the writer lock, so an append sees one consistent version. A segment keeps the capacity and
 //! index interval that it was created with, but a smaller `segment.bytes` takes effect immediately.
 
-use super::log::{Log, LogPlace};
-use super::retention::usage::Usage;
+use super::log::{Log, LogContext};
+use super::retention::usage::DiskUsage;
 use crate::config::TopicConfig;
-use crate::segment::{Room, SegmentPlace};
+use crate::segment::{AppendOptions, SegmentContext};
 use crate::sync::{Arc, Guard};
 use crate::types::{Durability, FilePos, Offset};
 
@@ -17,8 +17,8 @@ impl Log {
     }
 
     /// Returns the total size of all logs in the data directory.
-    pub(crate) fn usage(&self) -> &Usage {
-        &self.place.usage
+    pub(crate) fn usage(&self) -> &DiskUsage {
+        &self.context.usage
     }
 
     /// Replaces the settings. Fetches, retention and all appends that start after this call use the new ones.
@@ -30,22 +30,22 @@ impl Log {
         // Publish all segments under the lock, before the next append. A segment must not expose any record until all
         // earlier segments are fully visible.
         let mut writer = self.writer.lock();
-        writer.stop_storing();
+        writer.close_write_map();
         self.config.store(Arc::clone(config));
         if config.get_durability() != Durability::Os {
-            self.promise();
+            self.require_sync_before_close();
         }
         if !self.shows_durable_only() && self.check_failure().is_ok() {
             for segment in self.view.load().segments() {
-                segment.show(segment.written());
+                segment.advance_visible(segment.written());
             }
         }
     }
 
     /// Requires every segment that is not yet durable to be synced before its file is closed.
-    pub(crate) fn promise(&self) {
+    pub(crate) fn require_sync_before_close(&self) {
         for segment in self.view.load().segments_from(self.durable()) {
-            segment.promise();
+            segment.require_sync_before_close();
         }
     }
 
@@ -60,19 +60,19 @@ impl Log {
     }
 
     /// Returns the capacity and allocation policy for a segment under the current settings.
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn append_options(&self) -> AppendOptions {
         let config = self.config();
-        Room {
+        AppendOptions {
             capacity: self.segment_bytes(),
             preallocate: config.get_preallocate(),
-            promises: config.get_durability() != Durability::Os,
+            requires_sync: config.get_durability() != Durability::Os,
         }
     }
 
     /// Returns the location and current settings for a new segment with base offset `base`.
-    pub(super) fn new_segment_place(&self, base: Offset) -> SegmentPlace {
+    pub(super) fn new_segment_context(&self, base: Offset) -> SegmentContext {
         let config = TopicConfig::clone(&self.config());
-        LogPlace { config, gaps_below: self.gaps_below(), ..self.place.clone() }.segment(base)
+        LogContext { config, gaps_below: self.gaps_below(), ..self.context.clone() }.segment(base)
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
 
     use super::*;
     use crate::error::{Error, Result};
-    use crate::log::{FetchBudget, LeftBy};
+    use crate::log::{FetchBudget, LastShutdown};
     use crate::record::{BatchBuilder, Compression};
     use crate::sys::{Faults, FaultyDisk, OpenFiles};
     use crate::types::TopicPartition;
@@ -92,7 +92,7 @@ mod tests {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
         let partition = TopicPartition::new("t", 0);
-        let place = LogPlace {
+        let context = LogContext {
             partition,
             dir: dir.into(),
             disk: Arc::new(disk),
@@ -103,7 +103,7 @@ mod tests {
             config,
             gaps_below: Offset::MAX,
         };
-        (Log::open(place, LeftBy::Crash).unwrap().0, faults)
+        (Log::open(context, LastShutdown::Crash).unwrap().0, faults)
     }
 
     fn append(log: &Log, len: usize) -> Result<()> {
@@ -112,7 +112,7 @@ mod tests {
         log.append(builder.finish(Compression::None, None).unwrap(), 1000).map(drop)
     }
 
-    fn with(durability: Durability) -> TopicConfig {
+    fn config_with(durability: Durability) -> TopicConfig {
         TopicConfig::new().durability(durability).internal_segment_bytes(300)
     }
 
@@ -124,10 +124,10 @@ mod tests {
     #[test]
     fn leaving_fsync_mode_makes_unsynced_records_visible() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, _) = open(dir.path(), with(Durability::Fsync));
+        let (log, _) = open(dir.path(), config_with(Durability::Fsync));
         (0..20).for_each(|_| append(&log, 50).unwrap()); // over several segments
         assert_eq!(visible(&log), (0, 0));
-        log.alter(&Arc::new(with(Durability::Os)));
+        log.alter(&Arc::new(config_with(Durability::Os)));
         assert_eq!(visible(&log), (20, 20));
         append(&log, 50).unwrap();
         assert_eq!(visible(&log), (21, 21));
@@ -137,9 +137,9 @@ mod tests {
     #[test]
     fn entering_fsync_mode_hides_only_new_unsynced_records() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, _) = open(dir.path(), with(Durability::Os));
+        let (log, _) = open(dir.path(), config_with(Durability::Os));
         (0..20).for_each(|_| append(&log, 50).unwrap());
-        log.alter(&Arc::new(with(Durability::Fsync)));
+        log.alter(&Arc::new(config_with(Durability::Fsync)));
         assert_eq!(visible(&log), (20, 20));
         (0..10).for_each(|_| append(&log, 50).unwrap());
         assert_eq!((visible(&log), log.durable(), log.log_end()), ((20, 20), 0, 30));
@@ -150,11 +150,11 @@ mod tests {
     #[test]
     fn records_of_failed_sync_stay_hidden_after_leaving_fsync_mode() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, faults) = open(dir.path(), with(Durability::Fsync));
+        let (log, faults) = open(dir.path(), config_with(Durability::Fsync));
         append(&log, 50).unwrap();
         *faults.next_sync.lock() = Some(io::ErrorKind::Other);
         log.sync_to(1).unwrap_err();
-        log.alter(&Arc::new(with(Durability::Os)));
+        log.alter(&Arc::new(config_with(Durability::Os)));
         assert_eq!(visible(&log), (0, 0));
     }
 
@@ -162,12 +162,12 @@ mod tests {
     fn empty_segment_is_enlarged_when_segment_bytes_grows() {
         for records in [0, 1] {
             let dir = tempfile::tempdir().unwrap();
-            let (log, faults) = open(dir.path(), with(Durability::Fsync));
+            let (log, faults) = open(dir.path(), config_with(Durability::Fsync));
             *faults.next_write.lock() = Some(io::ErrorKind::StorageFull);
             append(&log, 50).unwrap_err(); // the segment is open and empty
             (0..records).for_each(|_| append(&log, 50).unwrap());
             append(&log, 5000).unwrap_err();
-            log.alter(&Arc::new(with(Durability::Fsync).internal_segment_bytes(10_000)));
+            log.alter(&Arc::new(config_with(Durability::Fsync).internal_segment_bytes(10_000)));
             let segments = log.view.load().segments().len();
             append(&log, 5000).unwrap();
             let more = log.view.load().segments().len() - segments;
@@ -178,7 +178,7 @@ mod tests {
             log.sync_to(end).unwrap();
             assert_eq!(visible(&log), (end, end as usize));
             drop(log);
-            let (log, _) = open(dir.path(), with(Durability::Fsync));
+            let (log, _) = open(dir.path(), config_with(Durability::Fsync));
             assert_eq!(visible(&log), (end, end as usize));
         }
     }
@@ -186,9 +186,9 @@ mod tests {
     #[test]
     fn smaller_segment_bytes_takes_effect_immediately() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, _) = open(dir.path(), with(Durability::Os).internal_segment_bytes(10_000));
+        let (log, _) = open(dir.path(), config_with(Durability::Os).internal_segment_bytes(10_000));
         append(&log, 500).unwrap();
-        log.alter(&Arc::new(with(Durability::Os)));
+        log.alter(&Arc::new(config_with(Durability::Os)));
         append(&log, 500).unwrap_err();
         append(&log, 50).unwrap();
         assert_eq!(log.view.load().segments().len(), 2);
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn abandoned_log_writes_nothing_to_its_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, _) = open(dir.path(), with(Durability::Fsync));
+        let (log, _) = open(dir.path(), config_with(Durability::Fsync));
         (0..20).for_each(|_| append(&log, 50).unwrap());
         log.abandon(Error::illegal_state("the log was abandoned"), 0);
         std::fs::remove_dir_all(dir.path()).unwrap();

@@ -1,51 +1,51 @@
 //! The immutable list of a log's segments.
 
-use crate::segment::{End, Segment};
+use crate::segment::{Segment, SegmentEnd};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset};
 
 /// The segments of a log, sorted by base offset. It is never empty and never modified: a roll or a deletion creates a
 /// new list.
 #[derive(Debug)]
-pub(super) struct View {
+pub(super) struct SegmentList {
     segments: Vec<Arc<Segment>>,
     /// The last of `segments`, which receives appends.
     active: Arc<Segment>,
-    /// The [position](View::position) of the active segment's first byte.
+    /// The [position](SegmentList::position) of the active segment's first byte.
     active_position: i64,
 }
 
-impl View {
+impl SegmentList {
     /// Creates a list of the `sealed` segments, which are sorted by base offset, followed by `active`.
     pub(super) fn new(sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
         let active_position = sealed.iter().map(|segment| i64::from(segment.written().file_pos)).sum();
-        View::at(active_position, sealed, active)
+        SegmentList::with_position(active_position, sealed, active)
     }
 
-    fn at(active_position: i64, sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
+    fn with_position(active_position: i64, sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
         let mut segments = sealed;
         segments.push(Arc::clone(&active));
         debug_assert!(segments.is_sorted_by(|a, b| a.base() < b.base()));
-        View { segments, active, active_position }
+        SegmentList { segments, active, active_position }
     }
 
     /// Returns the list after a roll to the new segment `active`.
     pub(super) fn rolled_to(&self, active: Arc<Segment>) -> Self {
         let position = self.active_position + i64::from(self.active.written().file_pos);
-        View::at(position, self.segments.clone(), active)
+        SegmentList::with_position(position, self.segments.clone(), active)
     }
 
     /// Returns a list with other `sealed` segments. `active` must start where the current active segment does.
-    pub(super) fn with(&self, sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
-        View::at(self.active_position, sealed, active)
+    pub(super) fn with_segments(&self, sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
+        SegmentList::with_position(self.active_position, sealed, active)
     }
 
     /// Converts a position in the segment at `base` to a byte position in the whole log. The difference between two
     /// such positions is the size of the batches in between, across any number of segments. The origin is arbitrary,
     /// but positions stay stable across rolls and deletions while the log is open.
     pub(super) fn position(&self, base: Offset, file_pos: FilePos) -> i64 {
-        let behind = self.segments.iter().rev().skip(1).take_while(|segment| base <= segment.base());
-        let between: i64 = behind.map(|segment| i64::from(segment.written().file_pos)).sum();
+        let preceding = self.segments.iter().rev().skip(1).take_while(|segment| base <= segment.base());
+        let between: i64 = preceding.map(|segment| i64::from(segment.written().file_pos)).sum();
         self.active_position - between + i64::from(file_pos)
     }
 
@@ -60,8 +60,8 @@ impl View {
     /// Returns the segments from the last one whose base offset is at most `offset`, or all segments if there is no
     /// such one.
     pub(super) fn segments_from(&self, offset: Offset) -> &[Arc<Segment>] {
-        let behind = self.segments.partition_point(|segment| segment.base() <= offset);
-        self.segments.get(behind.saturating_sub(1)..).unwrap_or_default()
+        let index = self.segments.partition_point(|segment| segment.base() <= offset);
+        self.segments.get(index.saturating_sub(1)..).unwrap_or_default()
     }
 
     /// Returns the log end offset, which the next record will get.
@@ -73,13 +73,13 @@ impl View {
     ///
     /// A segment has visible data only if all earlier ones are fully visible, so the last segment with visible data
     /// determines it.
-    pub(super) fn high_watermark(&self) -> (Offset, End) {
-        let shown = |segment: &Arc<Segment>| (segment.base(), segment.visible());
+    pub(super) fn high_watermark(&self) -> (Offset, SegmentEnd) {
+        let visible_end = |segment: &Arc<Segment>| (segment.base(), segment.visible());
         self.segments
             .iter()
             .rev()
-            .map(shown)
+            .map(visible_end)
             .find(|(_, end)| end.file_pos > 0)
-            .unwrap_or_else(|| self.segments.first().map_or_else(|| shown(&self.active), shown))
+            .unwrap_or_else(|| self.segments.first().map_or_else(|| visible_end(&self.active), visible_end))
     }
 }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use super::local::accumulator::Alone;
+use super::local::accumulator::DirectAppend;
 use super::local::batch::SentBatch;
 use super::local::callbacks::is_in_callback;
 use super::local::sync_sender;
@@ -18,7 +18,7 @@ use crate::sync::Arc;
 use crate::topic::OpenBatches;
 use crate::types::{Durability, Timestamp};
 #[cfg(feature = "kafka")]
-use crate::wait::Outcome;
+use crate::wait::OneShot;
 use crate::wait::{Completion, Waiter};
 
 /// The acknowledgement of one record.
@@ -41,48 +41,48 @@ pub struct Ack {
 
 #[derive(Clone, Debug)]
 enum AckState {
-    Sent(Sent),
+    BatchedRecord(BatchedRecord),
     /// The record was appended directly, and already met its durability requirement when `send` returned.
-    Written(Alone, Facts),
-    Refused(Error),
+    Written(DirectAppend, RecordInfo),
+    Rejected(Error),
     /// The record was sent to a Kafka cluster, whose delivery report completes it.
     #[cfg(feature = "kafka")]
-    Cluster(Arc<Delivery>),
+    Cluster(Arc<DeliveryReport>),
 }
 
 /// A cluster's delivery report for one record.
 #[cfg(feature = "kafka")]
-pub(crate) type Delivery = Outcome<Result<RecordMetadata>>;
+pub(crate) type DeliveryReport = OneShot<Result<RecordMetadata>>;
 
 /// The parts of a record's metadata that are known when it is sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Facts {
-    pub(super) sizes: Sizes,
+pub(super) struct RecordInfo {
+    pub(super) sizes: RecordSizes,
     pub(super) timestamp: Timestamp,
 }
 
 /// The sizes of a record's key and value in bytes, or -1 for a missing one.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sizes {
+pub(super) struct RecordSizes {
     key: i32,
     value: i32,
 }
 
 /// A record that was added to a batch.
 #[derive(Clone, Debug)]
-pub(super) struct Sent {
+pub(super) struct BatchedRecord {
     pub(super) batch: Arc<SentBatch>,
     /// The record's offset delta within the batch.
     pub(super) delta: i32,
-    pub(super) facts: Facts,
-    pub(super) wanted: Durability,
+    pub(super) info: RecordInfo,
+    pub(super) requested_durability: Durability,
 }
 
-impl Sizes {
+impl RecordSizes {
     #[inline]
     pub(super) fn of(record: &ProducerRecord<'_>) -> Self {
         let len = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| i32::try_from(bytes.len()).unwrap_or(i32::MAX));
-        Sizes { key: len(record.key), value: len(record.value) }
+        RecordSizes { key: len(record.key), value: len(record.value) }
     }
 
     fn key(self) -> Option<usize> {
@@ -95,7 +95,7 @@ impl Sizes {
 
     /// Derives the result of a record with these sizes from that of the record `before` it. Both must have the same
     /// timestamp and be in the same unsplit batch.
-    pub(super) fn behind(self, before: &Result<RecordMetadata>) -> Result<RecordMetadata> {
+    pub(super) fn result_after(self, before: &Result<RecordMetadata>) -> Result<RecordMetadata> {
         let before = before.as_ref().map_err(Error::clone)?;
         Ok(RecordMetadata {
             partition: before.partition.clone(),
@@ -108,41 +108,41 @@ impl Sizes {
 }
 
 impl Ack {
-    pub(super) fn sent(sent: Sent) -> Self {
-        Ack { state: AckState::Sent(sent), waiter: None }
+    pub(super) fn sent(sent: BatchedRecord) -> Self {
+        Ack { state: AckState::BatchedRecord(sent), waiter: None }
     }
 
-    pub(super) fn written(alone: Alone, facts: Facts) -> Self {
-        Ack { state: AckState::Written(alone, facts), waiter: None }
+    pub(super) fn written(direct: DirectAppend, info: RecordInfo) -> Self {
+        Ack { state: AckState::Written(direct, info), waiter: None }
     }
 
     #[cfg(feature = "kafka")]
-    pub(super) fn cluster(delivery: Arc<Delivery>) -> Self {
+    pub(super) fn cluster(delivery: Arc<DeliveryReport>) -> Self {
         Ack { state: AckState::Cluster(delivery), waiter: None }
     }
 
-    pub(super) fn refused(error: Error) -> Self {
-        Ack { state: AckState::Refused(error), waiter: None }
+    pub(super) fn rejected(error: Error) -> Self {
+        Ack { state: AckState::Rejected(error), waiter: None }
     }
 
     /// Returns the acknowledgement of the record `distance` positions later in the same batch, which must have the same
     /// timestamp.
-    pub(super) fn behind(&self, places: i32, sizes: Sizes) -> Self {
-        let mut ack = self.twin();
-        if let AckState::Sent(sent) = &mut ack.state {
-            (sent.delta, sent.facts.sizes) = (sent.delta + places, sizes);
+    pub(super) fn for_later_record(&self, distance: i32, sizes: RecordSizes) -> Self {
+        let mut ack = self.duplicate();
+        if let AckState::BatchedRecord(sent) = &mut ack.state {
+            (sent.delta, sent.info.sizes) = (sent.delta + distance, sizes);
         }
         ack
     }
 
     /// Returns whether the record's batch was split, so that its records can have different results. Call it after the
     /// batch has completed.
-    pub(super) fn is_in_pieces(&self) -> bool {
-        matches!(&self.state, AckState::Sent(Sent { batch, .. }) if batch.is_in_pieces())
+    pub(super) fn is_split(&self) -> bool {
+        matches!(&self.state, AckState::BatchedRecord(BatchedRecord { batch, .. }) if batch.is_split())
     }
 
     /// Returns another acknowledgement for the same record.
-    pub(super) fn twin(&self) -> Self {
+    pub(super) fn duplicate(&self) -> Self {
         Ack { state: self.state.clone(), waiter: None }
     }
 
@@ -173,9 +173,9 @@ impl Ack {
     /// acknowledged yet, because it would deadlock.
     #[inline]
     pub fn wait(self) -> Result<RecordMetadata> {
-        if let AckState::Written(alone, facts) = &self.state {
-            sync_sender::note_wait();
-            return Ok(alone.metadata(*facts));
+        if let AckState::Written(direct, info) = &self.state {
+            sync_sender::mark_waited();
+            return Ok(direct.metadata(*info));
         }
         self.resolve()
     }
@@ -186,25 +186,25 @@ impl Ack {
         if let AckState::Cluster(delivery) = &self.state
             && !is_in_callback()
         {
-            return delivery.wait_until(None).unwrap_or_else(|| Err(never_settled()));
+            return delivery.wait_until(None).unwrap_or_else(|| Err(missing_result_error()));
         }
         let Some(sent) = self.unresolved_sent()? else { return self.metadata() };
-        let Sent { batch, wanted, delta, .. } = sent;
+        let BatchedRecord { batch, requested_durability, delta, .. } = sent;
         let partition = &batch.partition;
         if is_in_callback() {
-            return self.look().and_then(|found| found.ok_or_else(waits_for_itself));
+            return self.try_metadata().and_then(|found| found.ok_or_else(callback_deadlock_error));
         }
         let waits_for_sync = batch.acks == Acks::All;
-        if waits_for_sync && !batch.is_settled() && partition.promises_syncs(*wanted)? {
+        if waits_for_sync && !batch.is_completed() && partition.requires_fsync(*requested_durability)? {
             let queue: Arc<dyn OpenBatches> = Arc::clone(&batch.queue) as _;
-            partition.sync_with(&queue)?;
+            partition.write_and_sync(&queue)?;
         }
         batch.queue.wait(batch, None);
-        let (_, appended) = batch.appended(*delta).unwrap_or_else(|| Err(never_settled()))?;
+        let (_, appended) = batch.appended(*delta).unwrap_or_else(|| Err(missing_result_error()))?;
         if appended.end == appended.base_offset + 1 {
-            sync_sender::note_wait();
+            sync_sender::mark_waited();
         }
-        if waits_for_sync && !partition.keeps_promise(appended.end, *wanted)? {
+        if waits_for_sync && !partition.meets_durability(appended.end, *requested_durability)? {
             partition.sync_to(appended.end)?;
         }
         self.metadata()
@@ -218,12 +218,12 @@ impl Ack {
     ///
     /// The errors of [`wait`](Ack::wait), and [`Timeout`](crate::ErrorKind::Timeout) without a cause if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<RecordMetadata> {
-        self.hurry();
-        if let Some(found) = self.look()? {
+        self.write_now();
+        if let Some(found) = self.try_metadata()? {
             return Ok(found);
         }
         if is_in_callback() {
-            return Err(waits_for_itself());
+            return Err(callback_deadlock_error());
         }
         let result = self.wait_until(self.deadline(timeout));
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the record", timeout)))
@@ -231,7 +231,7 @@ impl Ack {
 
     /// Returns the record's result, or `None` if it is not known yet. The call does not block, and does not trigger a write.
     pub fn try_wait(&self) -> Option<Result<RecordMetadata>> {
-        self.look().transpose()
+        self.try_metadata().transpose()
     }
 
     /// Registers a callback that runs when the acknowledgement resolves.
@@ -245,23 +245,23 @@ impl Ack {
     /// not wait. A panic in a callback is logged.
     pub fn on_complete(self, callback: impl FnOnce(Result<RecordMetadata>) + Send + 'static) {
         match &self.state {
-            AckState::Refused(error) => {
+            AckState::Rejected(error) => {
                 let error = error.clone();
-                super::local::callbacks::call_outside("a producer callback", move || callback(Err(error)));
+                super::local::callbacks::call_or_defer("a producer callback", move || callback(Err(error)));
             }
-            AckState::Sent(Sent { batch, delta, .. }) => {
-                let (queue, place) = (Arc::clone(&batch.queue), (batch.number, *delta));
-                queue.callbacks.add(place, self, Box::new(callback));
+            AckState::BatchedRecord(BatchedRecord { batch, delta, .. }) => {
+                let (queue, send_order) = (Arc::clone(&batch.queue), (batch.number, *delta));
+                queue.callbacks.add(send_order, self, Box::new(callback));
                 queue.callbacks.run(&queue);
             }
-            AckState::Written(Alone { queue, place, .. }, _) => {
-                let (queue, place) = (Arc::clone(queue), *place);
-                queue.callbacks.add(place, self, Box::new(callback));
+            AckState::Written(DirectAppend { queue, send_order, .. }, _) => {
+                let (queue, send_order) = (Arc::clone(queue), *send_order);
+                queue.callbacks.add(send_order, self, Box::new(callback));
                 queue.callbacks.run(&queue);
             }
             #[cfg(feature = "kafka")]
-            AckState::Cluster(delivery) => delivery.then(Box::new(move |outcome| {
-                super::local::callbacks::call_outside("a producer callback", move || callback(outcome));
+            AckState::Cluster(delivery) => delivery.on_complete(Box::new(move |outcome| {
+                super::local::callbacks::call_or_defer("a producer callback", move || callback(outcome));
             })),
         }
     }
@@ -271,69 +271,73 @@ impl Ack {
 
     /// Returns the batched record whose result must be awaited, or `None` if there is no local batch to wait for. Fails
     /// if the record was rejected.
-    fn unresolved_sent(&self) -> Result<Option<&Sent>> {
+    fn unresolved_sent(&self) -> Result<Option<&BatchedRecord>> {
         match &self.state {
-            AckState::Refused(error) => Err(error.clone()),
+            AckState::Rejected(error) => Err(error.clone()),
             AckState::Written(..) => Ok(None),
             #[cfg(feature = "kafka")]
             AckState::Cluster(_) => Ok(None),
-            AckState::Sent(sent) if sent.batch.acks == Acks::None => Ok(None),
-            AckState::Sent(sent) => sent.batch.partition.check_process().map(|()| Some(sent)),
+            AckState::BatchedRecord(sent) if sent.batch.acks == Acks::None => Ok(None),
+            AckState::BatchedRecord(sent) => sent.batch.partition.check_process().map(|()| Some(sent)),
         }
     }
 
     /// Returns the metadata of a record that has been acknowledged.
     fn metadata(&self) -> Result<RecordMetadata> {
         match &self.state {
-            AckState::Refused(error) => Err(error.clone()),
-            AckState::Written(alone, facts) => Ok(alone.metadata(*facts)),
-            AckState::Sent(sent) => sent.metadata()?.ok_or_else(never_settled),
+            AckState::Rejected(error) => Err(error.clone()),
+            AckState::Written(direct, info) => Ok(direct.metadata(*info)),
+            AckState::BatchedRecord(sent) => sent.metadata()?.ok_or_else(missing_result_error),
             #[cfg(feature = "kafka")]
-            AckState::Cluster(delivery) => delivery.try_get().ok_or_else(waits_for_itself)?,
+            AckState::Cluster(delivery) => delivery.try_get().ok_or_else(callback_deadlock_error)?,
         }
     }
 
     /// Checks without blocking whether the record has been acknowledged or has failed. Returns `Ok(None)` if it is
     /// still pending.
-    fn look(&self) -> Result<Option<RecordMetadata>> {
+    fn try_metadata(&self) -> Result<Option<RecordMetadata>> {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state {
             return delivery.try_get().transpose();
         }
-        let Some(Sent { batch, delta, wanted, .. }) = self.unresolved_sent()? else { return self.metadata().map(Some) };
+        let Some(BatchedRecord { batch, delta, requested_durability, .. }) = self.unresolved_sent()? else {
+            return self.metadata().map(Some);
+        };
         let Some(appended) = batch.appended(*delta) else { return Ok(None) };
         let (_, appended) = appended?;
         let partition = &batch.partition;
-        if batch.acks == Acks::Leader || partition.keeps_promise(appended.end, *wanted)? {
+        if batch.acks == Acks::Leader || partition.meets_durability(appended.end, *requested_durability)? {
             return self.metadata().map(Some);
         }
         partition.log()?.check_failure().map(|()| None)
     }
 
     /// Ends the linger time of the record's batch and writes it, unless it has already completed.
-    pub(super) fn hurry(&self) {
-        if let AckState::Sent(Sent { batch, .. }) = &self.state
+    pub(super) fn write_now(&self) {
+        if let AckState::BatchedRecord(BatchedRecord { batch, .. }) = &self.state
             && batch.partition.check_process().is_ok()
             && batch.acks != Acks::None
-            && !batch.is_settled()
+            && !batch.is_completed()
         {
-            batch.queue.hurry(batch);
+            batch.queue.write_now(batch);
         }
     }
 
     /// Registers `waiter` for the record's next stage: the append of its batch, or else the sync. The caller must check
     /// the result again afterwards.
-    fn listen(&self, waiter: &Arc<Waiter>) {
+    fn register_for_next_stage(&self, waiter: &Arc<Waiter>) {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state {
             delivery.register(waiter);
         }
-        let AckState::Sent(Sent { batch, delta, wanted, .. }) = &self.state else { return };
+        let AckState::BatchedRecord(BatchedRecord { batch, delta, requested_durability, .. }) = &self.state else {
+            return;
+        };
         match batch.appended(*delta) {
             None => batch.add_waiter(waiter),
             Some(Ok((_, appended))) => {
                 batch.partition.waiters().add(appended.end, waiter);
-                batch.partition.hurry_sync(*wanted);
+                batch.partition.expedite_sync(*requested_durability);
             }
             Some(Err(_)) => {}
         }
@@ -341,16 +345,18 @@ impl Ack {
 
     fn deadline(&self, timeout: Duration) -> Option<Instant> {
         match &self.state {
-            AckState::Sent(Sent { batch, .. }) => batch.partition.clock().instant().checked_add(timeout),
-            AckState::Written(..) | AckState::Refused(_) => None,
+            AckState::BatchedRecord(BatchedRecord { batch, .. }) => {
+                batch.partition.clock().instant().checked_add(timeout)
+            }
+            AckState::Written(..) | AckState::Rejected(_) => None,
             #[cfg(feature = "kafka")]
             AckState::Cluster(_) => SystemClock.instant().checked_add(timeout),
         }
     }
 
     /// Polls for the result like the `Future` implementation, but lets the batch keep lingering.
-    pub(super) fn poll_patiently(&mut self, context: &mut Context<'_>) -> Poll<Result<RecordMetadata>> {
-        if let Some(ready) = self.look().transpose() {
+    pub(super) fn poll_without_flushing(&mut self, context: &mut Context<'_>) -> Poll<Result<RecordMetadata>> {
+        if let Some(ready) = self.try_metadata().transpose() {
             return Poll::Ready(ready);
         }
         let waiter = Arc::clone(self.waiter.get_or_insert_default());
@@ -362,16 +368,17 @@ impl Completion for Ack {
     type Output = Result<RecordMetadata>;
 
     fn try_get(&self) -> Option<Result<RecordMetadata>> {
-        self.look().transpose()
+        self.try_metadata().transpose()
     }
 
     fn register(&self, waiter: &Arc<Waiter>) {
-        let is_settled = || matches!(&self.state, AckState::Sent(Sent { batch, .. }) if batch.is_settled());
-        let was_settled = is_settled();
-        self.listen(waiter);
-        if !was_settled && is_settled() {
+        let is_completed =
+            || matches!(&self.state, AckState::BatchedRecord(BatchedRecord { batch, .. }) if batch.is_completed());
+        let was_completed = is_completed();
+        self.register_for_next_stage(waiter);
+        if !was_completed && is_completed() {
             // The batch was appended meanwhile, so the next wake-up comes from the partition instead of the batch.
-            self.listen(waiter);
+            self.register_for_next_stage(waiter);
         }
     }
 
@@ -380,7 +387,7 @@ impl Completion for Ack {
         if let AckState::Cluster(delivery) = &self.state {
             delivery.unregister(waiter);
         }
-        if let AckState::Sent(Sent { batch, .. }) = &self.state
+        if let AckState::BatchedRecord(BatchedRecord { batch, .. }) = &self.state
             && batch.partition.check_process().is_ok()
         {
             batch.remove_waiter(waiter);
@@ -389,9 +396,9 @@ impl Completion for Ack {
     }
 }
 
-impl Sent {
+impl BatchedRecord {
     fn metadata(&self) -> Result<Option<RecordMetadata>> {
-        let Sent { batch, delta, facts: Facts { sizes, timestamp }, wanted } = self;
+        let BatchedRecord { batch, delta, info: RecordInfo { sizes, timestamp }, requested_durability } = self;
         let partition = &batch.partition;
         let (offset, timestamp, durability) = match batch.acks {
             Acks::None => (-1, *timestamp, Durability::Os),
@@ -399,7 +406,7 @@ impl Sent {
                 let Some(appended) = batch.appended(*delta) else { return Ok(None) };
                 let (offset, appended) = appended?;
                 let timestamp = appended.log_append_time.unwrap_or(*timestamp);
-                (offset, timestamp, partition.durability_reached(appended.end, *wanted)?)
+                (offset, timestamp, partition.durability_reached(appended.end, *requested_durability)?)
             }
         };
         Ok(Some(RecordMetadata {
@@ -418,9 +425,9 @@ impl Sent {
     }
 }
 
-impl Alone {
+impl DirectAppend {
     #[inline]
-    fn metadata(&self, Facts { sizes, timestamp }: Facts) -> RecordMetadata {
+    fn metadata(&self, RecordInfo { sizes, timestamp }: RecordInfo) -> RecordMetadata {
         RecordMetadata {
             partition: self.queue.name.clone(),
             offset: self.offset,
@@ -434,12 +441,12 @@ impl Alone {
 }
 
 #[cold]
-fn never_settled() -> Error {
+fn missing_result_error() -> Error {
     Error::illegal_state("internal error: the record's batch has no result")
 }
 
 #[cold]
-pub(super) fn waits_for_itself() -> Error {
+pub(super) fn callback_deadlock_error() -> Error {
     Error::illegal_state(
         "cannot wait for an unacknowledged record inside a producer callback, because that could deadlock",
     )
@@ -450,8 +457,8 @@ impl Future for Ack {
     type Output = Result<RecordMetadata>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.hurry();
-        self.poll_patiently(context)
+        self.write_now();
+        self.poll_without_flushing(context)
     }
 }
 

@@ -8,15 +8,15 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use super::ack::{Ack, Delivery};
+use super::ack::{Ack, DeliveryReport};
 use super::interceptors::Interceptors;
 use super::local::callbacks::is_in_callback;
-use super::partitioner::{StickyPartitioner, choose};
+use super::partitioner::{StickyPartitioner, choose_partition};
 use super::producer::{Producer, ProducerBackend, TrySendError};
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
-use super::stats::{Counters, ProducerStats};
-use super::transactions::{Step, has_failed, not_transactional};
+use super::stats::{ProducerCounters, ProducerStats};
+use super::transactions::{TxnOperation, abortable_error, not_transactional_error};
 use crate::client::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
@@ -26,15 +26,15 @@ use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::types::{Timestamp, TopicPartition};
-use crate::wait::{Deadlines, Outcome};
+use crate::wait::{Deadlines, OneShot};
 
 /// The result of a metadata request: the topic's partition count, or `None` if the topic does not exist.
 pub(crate) type PartitionCount = Result<Option<i32>>;
 
 /// The operations that a producer needs from a Kafka client library.
-pub(crate) trait Writer: fmt::Debug + Send + Sync {
+pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
     /// Requests a topic's partition count. The result arrives asynchronously.
-    fn ask_for(&self, topic: &str) -> Arc<Outcome<PartitionCount>>;
+    fn request_partition_count(&self, topic: &str) -> Arc<OneShot<PartitionCount>>;
 
     /// Queues a record, and completes `delivery` when its delivery report arrives. Returns `false` if the client's
     /// buffer is full.
@@ -42,16 +42,16 @@ pub(crate) trait Writer: fmt::Debug + Send + Sync {
     /// # Errors
     ///
     /// The record was rejected permanently.
-    fn enqueue(&self, record: &ProducerRecord<'_>, partition: i32, delivery: &Arc<Delivery>) -> Result<bool>;
+    fn enqueue(&self, record: &ProducerRecord<'_>, partition: i32, delivery: &Arc<DeliveryReport>) -> Result<bool>;
 
     /// Returns a signal that completes when buffer space may be available again.
-    fn room(&self) -> Arc<Outcome<()>>;
+    fn buffer_space_signal(&self) -> Arc<OneShot<()>>;
 
     /// Blocks until every queued record has a delivery report. Returns `false` if `deadline` passes first.
     fn flush(&self, deadline: Option<Instant>) -> bool;
 
     /// Performs a transaction operation on the cluster, waiting for at most `timeout`.
-    fn transact(&self, step: Step<'_>, timeout: Duration) -> Result<()>;
+    fn transact(&self, step: TxnOperation<'_>, timeout: Duration) -> Result<()>;
 
     /// Fails all records that have no delivery report yet.
     fn purge(&self);
@@ -67,69 +67,69 @@ pub(crate) trait Writer: fmt::Debug + Send + Sync {
 
 /// A producer that sends to a Kafka cluster.
 #[derive(Debug)]
-pub(super) struct RemoteProducer {
+pub(super) struct ClusterProducer {
     config: ProducerConfig,
     interceptors: Interceptors,
-    topics: Arc<KnownTopics>,
+    topics: Arc<MetadataCache>,
     closed: AtomicBool,
     /// The error of the transaction's first record that was rejected before it reached the client library. The library
     /// does not know of it, so the commit must be failed here.
-    refused: Mutex<Option<Error>>,
-    made: Instant,
+    first_rejection: Mutex<Option<Error>>,
+    created_at: Instant,
     /// Only the transaction timings are recorded in these counters.
-    counters: Counters,
-    sent: Arc<Counts>,
-    writer: Box<dyn Writer>,
+    counters: ProducerCounters,
+    sent: Arc<DeliveryCounts>,
+    writer: Box<dyn ProducerTransport>,
 }
 
 #[derive(Debug, Default)]
-struct Counts {
+struct DeliveryCounts {
     records: AtomicU64,
     errors: AtomicU64,
 }
 
 /// Cached metadata of a topic.
 #[derive(Debug)]
-struct KnownTopic {
+struct TopicMetadata {
     partitions: i32,
     sticky: StickyPartitioner,
-    known_at: Instant,
+    fetched_at: Instant,
 }
 
 #[derive(Debug)]
-struct KnownTopics {
+struct MetadataCache {
     /// `batch.size`.
     batch_size: usize,
-    by_name: Mutex<HashMap<Arc<str>, Arc<KnownTopic>>>,
+    by_name: Mutex<HashMap<Arc<str>, Arc<TopicMetadata>>>,
 }
 
-impl KnownTopics {
-    fn note(&self, name: &str, partitions: i32) -> Arc<KnownTopic> {
+impl MetadataCache {
+    fn insert(&self, name: &str, partitions: i32) -> Arc<TopicMetadata> {
         let sticky = StickyPartitioner::new(self.batch_size);
-        let known = Arc::new(KnownTopic { partitions, sticky, known_at: SystemClock.instant() });
+        let known = Arc::new(TopicMetadata { partitions, sticky, fetched_at: SystemClock.instant() });
         self.by_name.lock().insert(name.into(), Arc::clone(&known));
         known
     }
 }
 
 /// Age at which a topic's cached metadata is refreshed, because the topic may have gained partitions.
-const AGE_MAX: Duration = Duration::from_secs(300);
+const METADATA_MAX_AGE: Duration = Duration::from_secs(300);
 
 /// Interval between retries while a topic is missing or the buffer is full.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Producer {
     /// Creates a producer that sends through `writer`. `config` must already be validated.
-    pub(crate) fn remote(config: ProducerConfig, writer: Box<dyn Writer>) -> Self {
+    pub(crate) fn for_cluster(config: ProducerConfig, writer: Box<dyn ProducerTransport>) -> Self {
         Producer {
-            backend: ProducerBackend::Cluster(Box::new(RemoteProducer {
+            backend: ProducerBackend::Cluster(Box::new(ClusterProducer {
                 interceptors: Interceptors::new(&config),
-                topics: Arc::new(KnownTopics { batch_size: config.get_batch_size(), by_name: Mutex::default() }),
+                topics: Arc::new(MetadataCache { batch_size: config.get_batch_size(), by_name: Mutex::default() }),
                 config,
                 closed: AtomicBool::new(false),
-                refused: Mutex::default(),
-                made: SystemClock.instant(),
-                counters: Counters::new(SystemClock.instant()),
+                first_rejection: Mutex::default(),
+                created_at: SystemClock.instant(),
+                counters: ProducerCounters::new(SystemClock.instant()),
                 sent: Arc::default(),
                 writer,
             })),
@@ -137,27 +137,26 @@ impl Producer {
     }
 }
 
-impl RemoteProducer {
+impl ClusterProducer {
     pub(super) fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
-        pollster::block_on(self.send_now_or_later(record, true))
+        pollster::block_on(self.send_inner(record, true))
     }
 
     pub(super) fn try_send<'a>(&self, record: ProducerRecord<'a>) -> std::result::Result<Ack, TrySendError<'a>> {
-        let taken = pollster::block_on(self.send_now_or_later(record.clone(), false));
-        taken.map_err(|error| TrySendError { record, error })
+        let result = pollster::block_on(self.send_inner(record.clone(), false));
+        result.map_err(|error| TrySendError { record, error })
     }
 
     pub(super) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
-        let sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>> =
-            Box::pin(self.send_now_or_later(record, true));
-        SendFuture::remote(sending)
+        let sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>> = Box::pin(self.send_inner(record, true));
+        SendFuture::for_cluster(sending)
     }
 
     pub(super) fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
         self.check_open()?;
         let mut sent = SentAll::new();
         for record in records {
-            sent.push(self.send(record).unwrap_or_else(|error| self.refuse(error)), &[]);
+            sent.push(self.send(record).unwrap_or_else(|error| self.reject(error)), &[]);
         }
         Ok(sent)
     }
@@ -167,23 +166,23 @@ impl RemoteProducer {
         Ok((0..topic.partitions).map(|number| TopicPartition::new(name, number)).collect())
     }
 
-    pub(super) fn transact(&self, step: Step<'_>) -> Result<()> {
+    pub(super) fn transact(&self, step: TxnOperation<'_>) -> Result<()> {
         self.check_open()?;
-        self.config.get_transactional_id().ok_or_else(not_transactional)?;
+        self.config.get_transactional_id().ok_or_else(not_transactional_error)?;
         if is_in_callback() {
             return Err(Error::illegal_state(
                 "cannot call transaction methods inside a producer callback, because that would deadlock",
             ));
         }
-        if let (Step::Commit, Some(error)) = (step, self.refused.lock().clone()) {
-            return Err(has_failed(error));
+        if let (TxnOperation::Commit, Some(error)) = (step, self.first_rejection.lock().clone()) {
+            return Err(abortable_error(error));
         }
-        let began = SystemClock.instant();
+        let started = SystemClock.instant();
         let outcome = self.writer.transact(step, self.config.get_max_block());
-        self.counters.note_step(step, SystemClock.instant().saturating_duration_since(began));
+        self.counters.record_txn_operation(step, SystemClock.instant().saturating_duration_since(started));
         outcome?;
-        if let Step::Begin | Step::Abort = step {
-            *self.refused.lock() = None;
+        if let TxnOperation::Begin | TxnOperation::Abort = step {
+            *self.first_rejection.lock() = None;
         }
         Ok(())
     }
@@ -200,14 +199,14 @@ impl RemoteProducer {
 
     /// Returns the statistics. Values that only a local producer can measure are 0.
     pub(super) fn stats(&self) -> ProducerStats {
-        let elapsed = SystemClock.instant().saturating_duration_since(self.made).as_secs_f64().max(1e-9);
+        let elapsed = SystemClock.instant().saturating_duration_since(self.created_at).as_secs_f64().max(1e-9);
         let records = self.sent.records.load(Ordering::Relaxed);
         ProducerStats {
             record_send_total: records,
             record_send_rate: records as f64 / elapsed,
             record_error_total: self.sent.errors.load(Ordering::Relaxed),
             buffer_total_bytes: self.config.get_buffer_memory(),
-            ..self.counters.read(self.made, 0, 0)
+            ..self.counters.snapshot(self.created_at, 0, 0)
         }
     }
 
@@ -251,17 +250,17 @@ impl RemoteProducer {
         SystemClock.instant().checked_add(self.config.get_max_block())
     }
 
-    async fn send_now_or_later(&self, record: ProducerRecord<'_>, waits: bool) -> Result<Ack> {
+    async fn send_inner(&self, record: ProducerRecord<'_>, may_wait: bool) -> Result<Ack> {
         self.check_open()?;
         if self.interceptors.is_empty() {
-            return self.acknowledge(self.place(&record, waits).await, waits);
+            return self.finish_send(self.partition_and_enqueue(&record, may_wait).await, may_wait);
         }
         let owned = self.interceptors.on_send(&record);
-        let sent = self.acknowledge(self.place(&owned.as_record(), waits).await, waits);
+        let sent = self.finish_send(self.partition_and_enqueue(&owned.as_record(), may_wait).await, may_wait);
         match &sent {
             Ok(ack) => {
                 let (interceptors, headers) = (self.interceptors.clone(), owned.headers);
-                ack.twin().on_complete(move |outcome| interceptors.on_acknowledgement(&outcome, &headers));
+                ack.duplicate().on_complete(move |outcome| interceptors.on_acknowledgement(&outcome, &headers));
             }
             Err(error) => self.interceptors.on_acknowledgement(&Err(error.clone()), &owned.headers),
         }
@@ -269,10 +268,10 @@ impl RemoteProducer {
     }
 
     /// Decides whether an error is returned directly from `send`, or becomes a failed acknowledgement.
-    fn acknowledge(&self, sent: Result<Ack>, waits: bool) -> Result<Ack> {
+    fn finish_send(&self, sent: Result<Ack>, may_wait: bool) -> Result<Ack> {
         let fits_later = |error: &Error| matches!(error.kind(), ErrorKind::BufferExhausted { requested, limit } if requested <= limit);
         match sent {
-            Err(error) if !waits && fits_later(&error) => Err(error), // `try_send` returns the record to the caller
+            Err(error) if !may_wait && fits_later(&error) => Err(error), // `try_send` returns the record to the caller
             Err(error)
                 if !matches!(
                     error.kind(),
@@ -280,30 +279,30 @@ impl RemoteProducer {
                 ) =>
             {
                 self.sent.errors.fetch_add(1, Ordering::Relaxed);
-                Ok(self.refuse(error))
+                Ok(self.reject(error))
             }
             sent => sent,
         }
     }
 
-    fn refuse(&self, error: Error) -> Ack {
-        self.refused.lock().get_or_insert_with(|| error.clone());
-        Ack::refused(error)
+    fn reject(&self, error: Error) -> Ack {
+        self.first_rejection.lock().get_or_insert_with(|| error.clone());
+        Ack::rejected(error)
     }
 
-    async fn place(&self, record: &ProducerRecord<'_>, waits: bool) -> Result<Ack> {
+    async fn partition_and_enqueue(&self, record: &ProducerRecord<'_>, may_wait: bool) -> Result<Ack> {
         if let Some(number) = record.partition.filter(|number| *number < 0) {
             return Err(Error::illegal_argument(format!("invalid partition {number}: it must not be negative")));
         }
         if let Some(timestamp) = record.timestamp.filter(|timestamp| *timestamp < 0) {
             return Err(Error::illegal_argument(format!("invalid timestamp {timestamp}: it must not be negative")));
         }
-        let deadline = if waits { self.deadline() } else { Some(SystemClock.instant()) };
+        let deadline = if may_wait { self.deadline() } else { Some(SystemClock.instant()) };
         let topic = self.topic(record.topic, record.partition, deadline).await?;
-        let choice = choose(record, &self.config, &topic.sticky, topic.partitions)?;
-        let delivery = Arc::<Delivery>::default();
+        let choice = choose_partition(record, &self.config, &topic.sticky, topic.partitions)?;
+        let delivery = Arc::<DeliveryReport>::default();
         let sent = Arc::clone(&self.sent);
-        delivery.then(Box::new(move |outcome| {
+        delivery.on_complete(Box::new(move |outcome| {
             let count = if outcome.is_ok() { &sent.records } else { &sent.errors };
             count.fetch_add(1, Ordering::Relaxed);
         }));
@@ -311,12 +310,12 @@ impl RemoteProducer {
             let size = (record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)) as u64;
             let (now, limit) = (SystemClock.instant(), self.config.get_buffer_memory());
             // A callback must not wait, because it runs on the thread that frees buffer space.
-            if !waits || limit < size || is_in_callback() || deadline.is_some_and(|deadline| deadline <= now) {
+            if !may_wait || limit < size || is_in_callback() || deadline.is_some_and(|deadline| deadline <= now) {
                 return Err(Error::new(ErrorKind::BufferExhausted { requested: size, limit }));
             }
             // The signal comes just before the space is actually freed, so also retry on a timer.
-            let again = Some(now + ASK_AGAIN);
-            let _ = self.writer.room().wait_async(self.writer.deadlines(), again).await;
+            let retry_at = Some(now + RETRY_INTERVAL);
+            let _ = self.writer.buffer_space_signal().wait_async(self.writer.deadlines(), retry_at).await;
             self.check_open()?;
         }
         if choice.is_sticky && topic.partitions > 1 {
@@ -327,25 +326,25 @@ impl RemoteProducer {
     }
 
     /// Returns a topic's metadata. Waits until `deadline` for the topic, and for `partition` if one is given, to exist.
-    async fn topic(&self, name: &str, partition: Option<i32>, deadline: Option<Instant>) -> Result<Arc<KnownTopic>> {
+    async fn topic(&self, name: &str, partition: Option<i32>, deadline: Option<Instant>) -> Result<Arc<TopicMetadata>> {
         let now = SystemClock.instant();
-        let is_enough = |topic: &Arc<KnownTopic>| partition.is_none_or(|number| number < topic.partitions);
+        let is_enough = |topic: &Arc<TopicMetadata>| partition.is_none_or(|number| number < topic.partitions);
         let known = self.topics.by_name.lock().get(name).cloned();
         if let Some(known) = known.filter(is_enough) {
-            if known.known_at + AGE_MAX <= now {
-                self.ask_again(name, known.partitions);
+            if known.fetched_at + METADATA_MAX_AGE <= now {
+                self.refresh_metadata(name, known.partitions);
             }
             return Ok(known);
         }
         check_topic_name(name)?;
         loop {
             self.check_open()?;
-            let answer = self.writer.ask_for(name);
+            let response = self.writer.request_partition_count(name);
             // Wait for the response even past the deadline, because nothing is known about the topic without it.
-            let answer = answer.wait_async(self.writer.deadlines(), None).await;
-            let missing = match answer.unwrap_or(Ok(None)) {
+            let response = response.wait_async(self.writer.deadlines(), None).await;
+            let missing = match response.unwrap_or(Ok(None)) {
                 Ok(Some(partitions)) => {
-                    let known = self.topics.note(name, partitions);
+                    let known = self.topics.insert(name, partitions);
                     if is_enough(&known) {
                         return Ok(known);
                     }
@@ -363,34 +362,34 @@ impl RemoteProducer {
                 );
                 return Err(Error::new(ErrorKind::Timeout { what }).caused_by(missing));
             }
-            let again = Some(deadline.map_or(now + ASK_AGAIN, |deadline| deadline.min(now + ASK_AGAIN)));
-            let _ = Outcome::<()>::default().wait_async(self.writer.deadlines(), again).await;
+            let retry_at = Some(deadline.map_or(now + RETRY_INTERVAL, |deadline| deadline.min(now + RETRY_INTERVAL)));
+            let _ = OneShot::<()>::default().wait_async(self.writer.deadlines(), retry_at).await;
         }
     }
 }
 
-impl RemoteProducer {
+impl ClusterProducer {
     /// Refreshes a topic's partition count in the background. The cached count stays in use until the response arrives.
-    fn ask_again(&self, name: &str, partitions: i32) {
-        self.topics.note(name, partitions); // resets the age, so that other senders do not refresh too
+    fn refresh_metadata(&self, name: &str, partitions: i32) {
+        self.topics.insert(name, partitions); // resets the age, so that other senders do not refresh too
         let (topics, name) = (Arc::clone(&self.topics), name.to_owned());
-        self.writer.ask_for(&name).then(Box::new(move |answer| {
-            if let Ok(Some(now)) = answer
+        self.writer.request_partition_count(&name).on_complete(Box::new(move |response| {
+            if let Ok(Some(now)) = response
                 && now != partitions
             {
-                topics.note(&name, now);
+                topics.insert(&name, now);
             }
         }));
     }
 }
 
-impl Drop for RemoteProducer {
+impl Drop for ClusterProducer {
     fn drop(&mut self) {
-        if let Err(error) = self.close_until(SystemClock.instant().checked_add(DROP_MAX)) {
+        if let Err(error) = self.close_until(SystemClock.instant().checked_add(DROP_TIMEOUT)) {
             tracing::warn!("error while dropping a producer: {error}");
         }
     }
 }
 
 /// How long dropping a producer waits for the cluster to acknowledge its records.
-const DROP_MAX: Duration = Duration::from_millis(500);
+const DROP_TIMEOUT: Duration = Duration::from_millis(500);

@@ -46,13 +46,13 @@ mod tests {
     use crate::error::{Error, ErrorKind};
     use crate::sync::Mutex;
 
-    type Seen = Arc<Mutex<Vec<String>>>;
+    type CallLog = Arc<Mutex<Vec<String>>>;
 
     /// An interceptor that appends its name to the topic, and logs the acknowledgements that it sees.
     #[derive(Debug)]
-    struct Named(&'static str, Seen);
+    struct TaggingInterceptor(&'static str, CallLog);
 
-    impl ProducerInterceptor for Named {
+    impl ProducerInterceptor for TaggingInterceptor {
         fn on_send(&self, mut record: OwnedRecord) -> OwnedRecord {
             record.topic.push_str(self.0);
             record.partition = Some(7);
@@ -68,9 +68,9 @@ mod tests {
     }
 
     #[derive(Debug)]
-    struct Panicking;
+    struct PanickingInterceptor;
 
-    impl ProducerInterceptor for Panicking {
+    impl ProducerInterceptor for PanickingInterceptor {
         fn on_send(&self, mut record: OwnedRecord) -> OwnedRecord {
             record.topic.clear();
             panic!("on purpose");
@@ -83,11 +83,11 @@ mod tests {
 
     #[test]
     fn interceptors_run_in_order_and_panicking_one_is_skipped() {
-        let seen = Seen::default();
+        let seen = CallLog::default();
         let config = ProducerConfig::new()
-            .interceptor(Named("a", Arc::clone(&seen)))
-            .interceptor(Panicking)
-            .interceptor(Named("b", Arc::clone(&seen)));
+            .interceptor(TaggingInterceptor("a", Arc::clone(&seen)))
+            .interceptor(PanickingInterceptor)
+            .interceptor(TaggingInterceptor("b", Arc::clone(&seen)));
         let interceptors = Interceptors::new(&config);
         let record = interceptors.on_send(&ProducerRecord::new("t", "v").key("k").header("h", Some("1")));
         let sent = record.as_record();
@@ -108,7 +108,9 @@ mod tests {
 
     #[test]
     fn changes_of_panicking_interceptor_are_discarded() {
-        let interceptors = Interceptors::new(&ProducerConfig::new().interceptor(Panicking).interceptor(Panicking));
+        let interceptors = Interceptors::new(
+            &ProducerConfig::new().interceptor(PanickingInterceptor).interceptor(PanickingInterceptor),
+        );
         let record = ProducerRecord::new("t", "v").key("k").partition(3).header("h", None::<&str>);
         assert_eq!(interceptors.on_send(&record), OwnedRecord::from(&record));
     }
@@ -116,9 +118,9 @@ mod tests {
     #[test]
     fn default_interceptor_methods_leave_record_unchanged() {
         #[derive(Debug)]
-        struct Nothing;
-        impl ProducerInterceptor for Nothing {}
-        let interceptors = Interceptors::new(&ProducerConfig::new().interceptor(Nothing));
+        struct NoOpInterceptor;
+        impl ProducerInterceptor for NoOpInterceptor {}
+        let interceptors = Interceptors::new(&ProducerConfig::new().interceptor(NoOpInterceptor));
         let record = ProducerRecord::new("t", "v");
         assert!(!interceptors.is_empty());
         assert_eq!(interceptors.on_send(&record), OwnedRecord::from(&record));

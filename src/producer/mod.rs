@@ -27,16 +27,16 @@ mod transactions;
 
 pub use self::ack::Ack;
 #[cfg(feature = "kafka")]
-pub(crate) use self::ack::Delivery;
+pub(crate) use self::ack::DeliveryReport;
 #[cfg(feature = "kafka")]
-pub(crate) use self::cluster::{PartitionCount, Writer};
+pub(crate) use self::cluster::{PartitionCount, ProducerTransport};
 pub use self::partition_writer::PartitionWriter;
 pub use self::producer::{Producer, TrySendError};
 pub use self::send_all::SentAll;
 pub use self::send_future::SendFuture;
 pub use self::stats::ProducerStats;
 #[cfg(feature = "kafka")]
-pub(crate) use self::transactions::Step;
+pub(crate) use self::transactions::TxnOperation;
 pub use crate::client::{
     OwnedRecord, Partitioner, ProducerInterceptor, ProducerRecord, RecordMetadata, RoundRobinPartitioner,
 };

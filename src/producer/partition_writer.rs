@@ -1,6 +1,6 @@
 //! A single-threaded, synchronous writer for one partition.
 
-use super::local::accumulator::ALONE_MAX;
+use super::local::accumulator::DIRECT_APPEND_MAX;
 use super::local::cached_clock;
 use super::local::producer::LocalProducer;
 use super::local::topic_queues::{TopicQueue, batch_limits};
@@ -39,14 +39,14 @@ pub struct PartitionWriter {
     /// The fallback for records that cannot take the fast path of a mapped append.
     producer: LocalProducer,
     name: TopicPartition,
-    target: Option<Target>,
+    target: Option<FastPathTarget>,
     /// The buffer in which the fast path encodes records.
     builder: BatchBuilder,
 }
 
 /// The partition that the fast path appends to. It is valid for one version of the topic list.
 #[derive(Debug)]
-struct Target {
+struct FastPathTarget {
     version: u64,
     partition: Arc<Partition>,
     /// The topic's limits, for validating records.
@@ -65,7 +65,7 @@ impl Broker {
         let producer = LocalProducer::new(self.engine(), ProducerConfig::new());
         let mut writer =
             PartitionWriter { producer, name: partition.clone(), target: None, builder: BatchBuilder::new() };
-        writer.find_target()?;
+        writer.refresh_target()?;
         Ok(writer)
     }
 }
@@ -82,11 +82,11 @@ impl PartitionWriter {
     pub fn append(&mut self, record: ProducerRecord<'_>) -> Result<Offset> {
         if *record.topic != *self.name.topic() || record.partition.is_some_and(|number| number != self.name.partition())
         {
-            return Err(self.is_for_another(&record));
+            return Err(self.wrong_partition_error(&record));
         }
-        match self.store(&record) {
+        match self.try_append_fast(&record) {
             Some(offset) => Ok(offset),
-            None => self.append_slowly(record),
+            None => self.append_via_producer(record),
         }
     }
 
@@ -98,57 +98,57 @@ impl PartitionWriter {
     /// Tries to append a record on the fast path, by copying it into the mapped log. Returns `None` if the slow path is
     /// needed.
     #[inline]
-    fn store(&mut self, record: &ProducerRecord<'_>) -> Option<Offset> {
+    fn try_append_fast(&mut self, record: &ProducerRecord<'_>) -> Option<Offset> {
         let PartitionWriter { producer, target, builder, .. } = self;
-        let (shared, target) = (producer.shared(), target.as_ref()?);
+        let (core, target) = (producer.core(), target.as_ref()?);
         let is_simple = record.timestamp.is_none() && record.durability == Durability::Os;
-        if !is_simple || target.version != shared.engine.topics.version() {
+        if !is_simple || target.version != core.engine.topics.version() {
             return None;
         }
-        let now = cached_clock::now(&*shared.engine.clock);
-        target.queues.check(record, now, now).ok().filter(|size| *size <= ALONE_MAX)?;
+        let now = cached_clock::now(&*core.engine.clock);
+        target.queues.check(record, now, now).ok().filter(|size| *size <= DIRECT_APPEND_MAX)?;
         builder.clear();
         builder.push_within(usize::MAX, now, record.key, record.value, &record.headers)?;
-        let offset = target.partition.try_store(builder.finish(Compression::None, None).ok()?, now)?;
-        if !target.partition.has_nobody_waiting() {
+        let offset = target.partition.try_append_mapped(builder.finish(Compression::None, None).ok()?, now)?;
+        if !target.partition.has_nothing_to_notify() {
             target.partition.wake_waiters();
         }
         Some(offset)
     }
 
     #[inline(never)]
-    fn append_slowly(&mut self, record: ProducerRecord<'_>) -> Result<Offset> {
+    fn append_via_producer(&mut self, record: ProducerRecord<'_>) -> Result<Offset> {
         let target = self.target.take(); // an error disables the fast path until a send succeeds
         let sent = self.producer.send(record.partition(self.name.partition()))?.wait()?;
         self.target = target;
-        let _ = self.find_target(); // the record is in the log, so an error here is ignored
+        let _ = self.refresh_target(); // the record is in the log, so an error here is ignored
         Ok(sent.offset)
     }
 
     /// Looks up the partition in the current topic list, and enables the fast path if possible. It stays disabled if
     /// the topic needs compression or syncs, or if the store has a size limit.
-    fn find_target(&mut self) -> Result<()> {
-        let shared = self.producer.shared();
-        let topics = &shared.engine.topics;
+    fn refresh_target(&mut self) -> Result<()> {
+        let core = self.producer.core();
+        let topics = &core.engine.topics;
         let version = topics.version(); // read first, so that a concurrent change invalidates the target
         if self.target.as_ref().is_some_and(|target| target.version == version) {
             return Ok(());
         }
         self.target = None;
-        let queues = shared.queues.find(shared, self.name.topic())?;
+        let queues = core.queues.find(core, self.name.topic())?;
         let topic = topics.get(self.name.topic())?;
         let partition = Arc::clone(topic.partition(self.name.partition())?);
-        let is_plain = batch_limits(shared, topic.config()).compression == Compression::None;
-        if is_plain && topic.config().get_durability() == Durability::Os && topics.usage().limit().is_none() {
-            self.target = Some(Target { version, partition, queues });
+        let is_uncompressed = batch_limits(core, topic.config()).compression == Compression::None;
+        if is_uncompressed && topic.config().get_durability() == Durability::Os && topics.usage().limit().is_none() {
+            self.target = Some(FastPathTarget { version, partition, queues });
         }
         Ok(())
     }
 
     #[cold]
-    fn is_for_another(&self, record: &ProducerRecord<'_>) -> Error {
+    fn wrong_partition_error(&self, record: &ProducerRecord<'_>) -> Error {
         let number = record.partition.unwrap_or(self.name.partition());
-        let wanted = TopicPartition::new(record.topic, number);
-        Error::illegal_argument(format!("a writer for partition {} cannot append to {wanted}", self.name))
+        let requested = TopicPartition::new(record.topic, number);
+        Error::illegal_argument(format!("a writer for partition {} cannot append to {requested}", self.name))
     }
 }

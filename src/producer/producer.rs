@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::ack::Ack;
 #[cfg(feature = "kafka")]
-use super::cluster::RemoteProducer;
+use super::cluster::ClusterProducer;
 use super::local::producer::LocalProducer;
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
@@ -42,7 +42,7 @@ pub(super) enum ProducerBackend {
     Local(LocalProducer),
     /// A Kafka cluster.
     #[cfg(feature = "kafka")]
-    Cluster(Box<RemoteProducer>),
+    Cluster(Box<ClusterProducer>),
 }
 
 /// Calls a method on whichever backend the producer has.

@@ -1,8 +1,8 @@
 //! Scheduling of records for later delivery.
 
 use super::local::producer::LocalProducer;
-use super::local::producer_core::Shared;
-use super::partitioner::choose;
+use super::local::producer_core::ProducerCore;
+use super::partitioner::choose_partition;
 use super::producer::{Producer, dispatch};
 use crate::client::ProducerRecord;
 use crate::error::{Error, Result};
@@ -59,32 +59,32 @@ impl Producer {
 
 impl LocalProducer {
     pub(super) fn schedule(&self, record: ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
-        let shared = self.shared();
-        shared.check_open()?;
-        if shared.transactional.is_some() {
+        let core = self.core();
+        core.check_open()?;
+        if core.transactional.is_some() {
             return Err(Error::illegal_state(
                 "scheduled records cannot be part of a transaction: use a producer without a transactional.id",
             ));
         }
-        if shared.interceptors.is_empty() {
-            return shared.schedule(&record, at);
+        if core.interceptors.is_empty() {
+            return core.schedule(&record, at);
         }
-        shared.schedule(&shared.interceptors.on_send(&record).as_record(), at)
+        core.schedule(&core.interceptors.on_send(&record).as_record(), at)
     }
 }
 
-impl Shared {
+impl ProducerCore {
     fn schedule(&self, record: &ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         let queues = self.queues.find(self, record.topic)?;
         let now = self.engine.clock.now();
         let size = queues.check(record, now, now)? as u64; // the timestamp will be current when the record is due
         let ignores_key = self.config.get_partitioner_ignore_keys() && record.key.is_some();
         let is_chosen_now = record.partition.is_some() || self.config.get_partitioner().is_some() || ignores_key;
-        let choose = || choose(record, &self.config, &queues.sticky, queues.count());
+        let choose = || choose_partition(record, &self.config, &queues.sticky, queues.count());
         let partition = if is_chosen_now { Some(choose()?.partition) } else { None };
         let usage = self.engine.topics.usage();
-        if !usage.has_room(size) {
-            self.make_room(size, self.deadline())?;
+        if !usage.has_space(size) {
+            self.wait_for_store_space(size, self.deadline())?;
         }
         self.engine.schedule.add(record, partition, at)
     }

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::ack::{Ack, Sizes, waits_for_itself};
+use super::ack::{Ack, RecordSizes, callback_deadlock_error};
 use super::local::callbacks::is_in_callback;
 use crate::client::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
@@ -21,30 +21,30 @@ use crate::wait::Completion;
 pub struct SentAll {
     len: usize,
     /// The runs whose results are not known yet.
-    runs: VecDeque<Run>,
+    runs: VecDeque<RecordRun>,
     /// The results collected so far, for the records before the first pending run.
-    settled: Vec<Result<RecordMetadata>>,
+    results: Vec<Result<RecordMetadata>>,
 }
 
 /// Consecutive records that were added to the same batch.
 #[derive(Debug)]
-struct Run {
+struct RecordRun {
     /// The acknowledgement of the first record.
     ack: Ack,
     /// The key and value sizes of the following records.
-    behind: Vec<Sizes>,
+    following: Vec<RecordSizes>,
 }
 
 impl SentAll {
     /// Creates an acknowledgement without records.
     pub(super) fn new() -> Self {
-        SentAll { len: 0, runs: VecDeque::new(), settled: Vec::new() }
+        SentAll { len: 0, runs: VecDeque::new(), results: Vec::new() }
     }
 
     /// Adds a record's acknowledgement, and the records that followed it into its batch.
-    pub(super) fn push(&mut self, ack: Ack, behind: &[ProducerRecord<'_>]) {
-        self.len += 1 + behind.len();
-        self.runs.push_back(Run { ack, behind: behind.iter().map(Sizes::of).collect() });
+    pub(super) fn push(&mut self, ack: Ack, following: &[ProducerRecord<'_>]) {
+        self.len += 1 + following.len();
+        self.runs.push_back(RecordRun { ack, following: following.iter().map(RecordSizes::of).collect() });
     }
 
     /// Returns the number of records.
@@ -68,12 +68,12 @@ impl SentAll {
 
     /// Blocks like [`wait`](SentAll::wait), and returns a separate result for each record.
     pub fn wait_each(mut self) -> Vec<Result<RecordMetadata>> {
-        self.settled.reserve(self.len - self.settled.len());
+        self.results.reserve(self.len - self.results.len());
         while let Some(run) = self.runs.pop_front() {
             let first = run.ack.resolve();
-            self.settle(run, first);
+            self.complete_run(run, first);
         }
-        self.settled
+        self.results
     }
 
     /// Blocks like [`wait`](SentAll::wait), but for at most `timeout`. The calling thread does not perform the fsync.
@@ -87,10 +87,10 @@ impl SentAll {
         let deadline = SystemClock.instant().checked_add(timeout);
         // Write all batches first, so that they can share fsyncs.
         for run in &self.runs {
-            run.ack.hurry();
+            run.ack.write_now();
         }
         if is_in_callback() {
-            return self.try_wait().unwrap_or_else(|| Err(waits_for_itself()));
+            return self.try_wait().unwrap_or_else(|| Err(callback_deadlock_error()));
         }
         let result = self.collect_results(|ack| ack.wait_until(deadline));
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("at least one record", timeout)))
@@ -111,13 +111,17 @@ impl SentAll {
         &self,
         result_of: impl Fn(&Ack) -> Option<Result<RecordMetadata>>,
     ) -> Option<Result<Vec<RecordMetadata>>> {
-        let runs = self.runs.iter().map(|run| Run { ack: run.ack.twin(), behind: run.behind.clone() }).collect();
-        let mut copy = SentAll { len: self.len, runs, settled: self.settled.clone() };
+        let runs = self
+            .runs
+            .iter()
+            .map(|run| RecordRun { ack: run.ack.duplicate(), following: run.following.clone() })
+            .collect();
+        let mut copy = SentAll { len: self.len, runs, results: self.results.clone() };
         while let Some(run) = copy.runs.pop_front() {
             let first = result_of(&run.ack)?;
-            copy.settle(run, first);
+            copy.complete_run(run, first);
         }
-        Some(copy.settled.into_iter().collect())
+        Some(copy.results.into_iter().collect())
     }
 
     /// Discards the acknowledgement. The records are still written, but you do not receive their errors.
@@ -125,21 +129,21 @@ impl SentAll {
 
     /// Records the result of a run's first record, and derives the results of the others. If the batch was split, the
     /// others are queued again as separate runs.
-    fn settle(&mut self, Run { ack, behind }: Run, first: Result<RecordMetadata>) {
-        if !behind.is_empty() && ack.is_in_pieces() {
-            self.settled.push(first);
-            for (at, sizes) in behind.iter().enumerate().rev() {
-                let ack = ack.behind(at as i32 + 1, *sizes); // a batch's record count fits
-                self.runs.push_front(Run { ack, behind: Vec::new() });
+    fn complete_run(&mut self, RecordRun { ack, following }: RecordRun, first: Result<RecordMetadata>) {
+        if !following.is_empty() && ack.is_split() {
+            self.results.push(first);
+            for (index, sizes) in following.iter().enumerate().rev() {
+                let ack = ack.for_later_record(index as i32 + 1, *sizes); // a batch's record count fits
+                self.runs.push_front(RecordRun { ack, following: Vec::new() });
             }
             return;
         }
         let mut last = first;
-        for sizes in &behind {
-            let next = sizes.behind(&last);
-            self.settled.push(std::mem::replace(&mut last, next));
+        for sizes in &following {
+            let next = sizes.result_after(&last);
+            self.results.push(std::mem::replace(&mut last, next));
         }
-        self.settled.push(last);
+        self.results.push(last);
     }
 }
 
@@ -149,13 +153,13 @@ impl Future for SentAll {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         while let Some(mut run) = self.runs.pop_front() {
             match Pin::new(&mut run.ack).poll(context) {
-                Poll::Ready(first) => self.settle(run, first),
+                Poll::Ready(first) => self.complete_run(run, first),
                 Poll::Pending => {
                     self.runs.push_front(run);
                     return Poll::Pending;
                 }
             }
         }
-        Poll::Ready(std::mem::take(&mut self.settled))
+        Poll::Ready(std::mem::take(&mut self.results))
     }
 }

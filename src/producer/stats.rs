@@ -4,20 +4,20 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use super::local::batch::SentBatch;
-use super::transactions::Step;
+use super::transactions::TxnOperation;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 
 /// A producer's counters. They are updated per batch, not per record, by the thread that writes it. They guard no other
 /// data, so reading a stale value is equivalent to having read earlier.
 #[derive(Debug)]
-pub(super) struct Counters {
-    made: Instant,
+pub(super) struct ProducerCounters {
+    created_at: Instant,
     records: AtomicU64,
     errors: AtomicU64,
     batches: AtomicU64,
     retries: AtomicU64,
     splits: AtomicU64,
-    plain_bytes: AtomicU64,
+    uncompressed_bytes: AtomicU64,
     batch_bytes: AtomicU64,
     queued_ns: AtomicU64,
     append_ns: AtomicU64,
@@ -30,37 +30,37 @@ pub(super) struct Counters {
     txn_abort_ns: AtomicU64,
     /// The direct-append counters of the active partitions. Locked while summing them and while merging one into the
     /// totals, so that the totals never appear to decrease.
-    alone: Mutex<Vec<Arc<AloneCounts>>>,
+    direct: Mutex<Vec<Arc<DirectAppendCounts>>>,
 }
 
 /// Counts the directly appended records of one partition. Only one thread updates it at a time, so it needs no atomic
 /// read-modify-write.
 #[derive(Debug, Default)]
-pub(super) struct AloneCounts {
+pub(super) struct DirectAppendCounts {
     records: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl AloneCounts {
+impl DirectAppendCounts {
     /// Counts a record that was appended as a batch of `len` bytes. The caller must hold the partition's writer lock.
     #[inline]
-    pub(super) fn note(&self, len: usize) {
+    pub(super) fn record(&self, len: usize) {
         self.records.store(self.records.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         self.bytes.store(self.bytes.load(Ordering::Relaxed) + len as u64, Ordering::Relaxed);
     }
 }
 
-impl Counters {
-    pub(super) fn new(made: Instant) -> Self {
+impl ProducerCounters {
+    pub(super) fn new(created_at: Instant) -> Self {
         let zero = || AtomicU64::new(0);
-        Counters {
-            made,
+        ProducerCounters {
+            created_at,
             records: zero(),
             errors: zero(),
             batches: zero(),
             retries: zero(),
             splits: zero(),
-            plain_bytes: zero(),
+            uncompressed_bytes: zero(),
             batch_bytes: zero(),
             queued_ns: zero(),
             append_ns: zero(),
@@ -71,55 +71,55 @@ impl Counters {
             txn_send_offsets_ns: zero(),
             txn_commit_ns: zero(),
             txn_abort_ns: zero(),
-            alone: Mutex::default(),
+            direct: Mutex::default(),
         }
     }
 
     /// Creates and registers the direct-append counters for a partition.
-    pub(super) fn of_partition(&self) -> Arc<AloneCounts> {
-        let counts = Arc::<AloneCounts>::default();
-        let mut alone = self.alone.lock();
-        if alone.len() == alone.capacity() {
-            alone.retain(|counts| Arc::strong_count(counts) > 1); // prune dropped queues before growing
+    pub(super) fn register_partition(&self) -> Arc<DirectAppendCounts> {
+        let counts = Arc::<DirectAppendCounts>::default();
+        let mut direct = self.direct.lock();
+        if direct.len() == direct.capacity() {
+            direct.retain(|counts| Arc::strong_count(counts) > 1); // prune dropped queues before growing
         }
-        alone.push(Arc::clone(&counts));
+        direct.push(Arc::clone(&counts));
         counts
     }
 
     /// Counts an appended batch, given the times at which it was opened and at which its append started and ended.
-    pub(super) fn note_written(&self, opened: Instant, began: Instant, ended: Instant) {
+    pub(super) fn record_append(&self, opened: Instant, started: Instant, ended: Instant) {
         add(&self.batches, 1);
-        add(&self.queued_ns, nanos(began.saturating_duration_since(opened)));
-        add(&self.append_ns, nanos(ended.saturating_duration_since(began)));
+        add(&self.queued_ns, nanos(started.saturating_duration_since(opened)));
+        add(&self.append_ns, nanos(ended.saturating_duration_since(started)));
     }
 
     /// Moves the direct-append counts of a retired partition into the totals.
-    pub(super) fn take_over(&self, alone: &AloneCounts) {
-        let _reading = self.alone.lock();
-        let (records, bytes) = (alone.records.swap(0, Ordering::Relaxed), alone.bytes.swap(0, Ordering::Relaxed));
+    pub(super) fn merge_direct_counts(&self, direct: &DirectAppendCounts) {
+        let _reading = self.direct.lock();
+        let (records, bytes) = (direct.records.swap(0, Ordering::Relaxed), direct.bytes.swap(0, Ordering::Relaxed));
         add(&self.records, records);
         add(&self.batches, records);
-        self.note_size(bytes as usize, bytes as usize);
+        self.record_size(bytes as usize, bytes as usize);
     }
 
     /// Records the size in bytes of a batch before and after compression.
-    pub(super) fn note_size(&self, plain: usize, batch: usize) {
-        add(&self.plain_bytes, plain as u64);
+    pub(super) fn record_size(&self, uncompressed: usize, batch: usize) {
+        add(&self.uncompressed_bytes, uncompressed as u64);
         add(&self.batch_bytes, batch as u64);
     }
 
     /// Counts a retry of a batch with `count` records.
-    pub(super) fn note_retry(&self, count: i32) {
+    pub(super) fn record_retry(&self, count: i32) {
         add(&self.retries, u64::try_from(count).unwrap_or(0));
     }
 
-    pub(super) fn note_split(&self) {
+    pub(super) fn record_split(&self) {
         add(&self.splits, 1);
     }
 
     /// Counts the successes and failures in a completed batch of `count` records. Called once per batch, by the thread
     /// that removes it from its queue.
-    pub(super) fn note_settled(&self, name: impl FnOnce() -> String, batch: &SentBatch, count: i32) {
+    pub(super) fn record_completion(&self, name: impl FnOnce() -> String, batch: &SentBatch, count: i32) {
         let errors = batch.error_count(count);
         add(&self.records, u64::try_from(count - errors).unwrap_or(0));
         if errors > 0 {
@@ -133,48 +133,50 @@ impl Counters {
     }
 
     /// Counts a record that was rejected before it reached a batch.
-    pub(super) fn note_refused(&self) {
+    pub(super) fn record_rejection(&self) {
         add(&self.errors, 1);
     }
 
-    pub(super) fn note_memory_wait(&self, time: Duration) {
+    pub(super) fn record_memory_wait(&self, time: Duration) {
         add(&self.memory_wait_ns, nanos(time));
     }
 
-    pub(super) fn note_flush(&self, time: Duration) {
+    pub(super) fn record_flush(&self, time: Duration) {
         add(&self.flush_ns, nanos(time));
     }
 
-    pub(super) fn note_step(&self, step: Step<'_>, time: Duration) {
+    pub(super) fn record_txn_operation(&self, step: TxnOperation<'_>, time: Duration) {
         let counter = match step {
-            Step::Init => &self.txn_init_ns,
-            Step::Begin => &self.txn_begin_ns,
-            Step::SendOffsets(..) => &self.txn_send_offsets_ns,
-            Step::Commit => &self.txn_commit_ns,
-            Step::Abort => &self.txn_abort_ns,
+            TxnOperation::Init => &self.txn_init_ns,
+            TxnOperation::Begin => &self.txn_begin_ns,
+            TxnOperation::SendOffsets(..) => &self.txn_send_offsets_ns,
+            TxnOperation::Commit => &self.txn_commit_ns,
+            TxnOperation::Abort => &self.txn_abort_ns,
         };
         add(counter, nanos(time));
     }
 
-    pub(super) fn read(&self, now: Instant, available: usize, limit: usize) -> ProducerStats {
+    pub(super) fn snapshot(&self, now: Instant, available: usize, limit: usize) -> ProducerStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let counted = self.alone.lock();
-        let add =
-            |(records, bytes), counts: &Arc<AloneCounts>| (records + get(&counts.records), bytes + get(&counts.bytes));
-        let (alone, alone_bytes) = counted.iter().fold((0, 0), add);
-        let (records, batches) = (get(&self.records) + alone, get(&self.batches) + alone);
+        let counted = self.direct.lock();
+        let add = |(records, bytes), counts: &Arc<DirectAppendCounts>| {
+            (records + get(&counts.records), bytes + get(&counts.bytes))
+        };
+        let (direct, direct_bytes) = counted.iter().fold((0, 0), add);
+        let (records, batches) = (get(&self.records) + direct, get(&self.batches) + direct);
         let average = |sum: f64, count: u64| if count == 0 { 0.0 } else { sum / count as f64 };
-        let (plain, packed) = (get(&self.plain_bytes) + alone_bytes, get(&self.batch_bytes) + alone_bytes);
+        let (uncompressed, compressed) =
+            (get(&self.uncompressed_bytes) + direct_bytes, get(&self.batch_bytes) + direct_bytes);
         ProducerStats {
             record_send_total: records,
-            record_send_rate: records as f64 / now.saturating_duration_since(self.made).as_secs_f64().max(1e-9),
+            record_send_rate: records as f64 / now.saturating_duration_since(self.created_at).as_secs_f64().max(1e-9),
             record_error_total: get(&self.errors),
             record_retry_total: get(&self.retries),
-            batch_size_avg: average(packed as f64, batches),
+            batch_size_avg: average(compressed as f64, batches),
             records_per_request_avg: average(records as f64, batches),
             record_queue_time_avg: Duration::from_nanos(get(&self.queued_ns).checked_div(batches).unwrap_or(0)),
             request_latency_avg: Duration::from_nanos(get(&self.append_ns).checked_div(batches).unwrap_or(0)),
-            compression_rate_avg: if plain == 0 { 1.0 } else { packed as f64 / plain as f64 },
+            compression_rate_avg: if uncompressed == 0 { 1.0 } else { compressed as f64 / uncompressed as f64 },
             bufferpool_wait_time: Duration::from_nanos(get(&self.memory_wait_ns)),
             buffer_available_bytes: available as u64,
             buffer_total_bytes: limit as u64,

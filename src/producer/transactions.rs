@@ -7,7 +7,7 @@ use crate::types::TopicPartition;
 
 /// A transaction operation that the application requested.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Step<'a> {
+pub(crate) enum TxnOperation<'a> {
     Init,
     Begin,
     SendOffsets(&'a [(TopicPartition, OffsetAndMetadata)], &'a ConsumerGroupMetadata),
@@ -28,7 +28,7 @@ impl Producer {
     ///
     /// Repeat the call if the error [is retriable](Error::is_retriable).
     pub fn init_transactions(&self) -> Result<()> {
-        dispatch!(&self.backend, transact(Step::Init))
+        dispatch!(&self.backend, transact(TxnOperation::Init))
     }
 
     /// Begins a transaction. It includes all records that any thread sends through this producer until it ends.
@@ -41,7 +41,7 @@ impl Producer {
     ///   transaction.
     /// - [`ProducerFenced`](ErrorKind::ProducerFenced) if a newer producer has the same `transactional.id`.
     pub fn begin_transaction(&self) -> Result<()> {
-        dispatch!(&self.backend, transact(Step::Begin))
+        dispatch!(&self.backend, transact(TxnOperation::Begin))
     }
 
     /// Adds a consumer's offsets to the transaction. They are committed only if the transaction commits.
@@ -62,7 +62,7 @@ impl Producer {
         offsets: &[(TopicPartition, OffsetAndMetadata)],
         group: &ConsumerGroupMetadata,
     ) -> Result<()> {
-        dispatch!(&self.backend, transact(Step::SendOffsets(offsets, group)))
+        dispatch!(&self.backend, transact(TxnOperation::SendOffsets(offsets, group)))
     }
 
     /// Writes the transaction's records and commits them. You do not need to check their acknowledgements.
@@ -84,7 +84,7 @@ impl Producer {
     /// - After [`Storage`](ErrorKind::Storage) or [`Closed`](ErrorKind::Closed), the next open of the broker determines the
     ///   outcome.
     pub fn commit_transaction(&self) -> Result<()> {
-        dispatch!(&self.backend, transact(Step::Commit))
+        dispatch!(&self.backend, transact(TxnOperation::Commit))
     }
 
     /// Aborts the transaction. The abort is durable when the call returns.
@@ -100,15 +100,15 @@ impl Producer {
     ///
     /// Repeat the call if the error [is retriable](Error::is_retriable).
     pub fn abort_transaction(&self) -> Result<()> {
-        dispatch!(&self.backend, transact(Step::Abort))
+        dispatch!(&self.backend, transact(TxnOperation::Abort))
     }
 }
 
-pub(super) fn not_transactional() -> Error {
+pub(super) fn not_transactional_error() -> Error {
     Error::illegal_state("the producer is not transactional: set transactional.id")
 }
 
-pub(super) fn has_failed(cause: Error) -> Error {
+pub(super) fn abortable_error(cause: Error) -> Error {
     Error::new(ErrorKind::TransactionAbortable { reason: "one of its records or offset commits failed" })
         .caused_by(cause)
 }

@@ -1,6 +1,6 @@
 //! The public API for listing, redriving and discarding dead letters.
 
-use super::delivery::copy_of;
+use super::delivery::to_consumed_record;
 use super::peek::read_unfinished;
 use super::redrive::Redrive;
 use crate::broker::Broker;
@@ -206,7 +206,7 @@ impl Broker {
         self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group)? else { return Ok(()) };
         let select = |partition: &Partition, record: &Record<'_>| {
-            DeadLetter::new(copy_of(partition.name(), record)).filter(&filter)
+            DeadLetter::new(to_consumed_record(partition.name(), record)).filter(&filter)
         };
         self.engine().shares.handle_letters(&topic, select, handle)
     }

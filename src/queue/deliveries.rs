@@ -4,14 +4,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use super::delivery::Delivery;
-use super::end::{IntoEnd, of_panic};
-use super::idle::Idle;
+use super::end::{IntoEnd, end_from_panic};
+use super::idle::IdleWorkers;
 use super::yielding::yield_periodically;
 use crate::broker::Engine;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
-use crate::share::{ShareMember, Want};
+use crate::share::{AcquireRequest, ShareMember};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering, fence};
 use crate::wait::Waiter;
 
@@ -54,39 +54,39 @@ use crate::wait::Waiter;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Deliveries {
-    pool: Arc<Pool>,
+    pool: Arc<WorkerPool>,
 }
 
 /// The state that all workers of a [`Deliveries`] share.
 #[derive(Debug)]
-pub(super) struct Pool {
+pub(super) struct WorkerPool {
     engine: Arc<Engine>,
     member: Arc<ShareMember>,
     /// The acquisition lock duration, or `None` to use the job timeout in the queue's settings.
-    lock: Option<Duration>,
-    idle: Idle,
+    lock_duration: Option<Duration>,
+    idle: IdleWorkers,
     /// Whether the pool has stopped delivering records. Set once, before all workers are woken.
     is_closing: AtomicBool,
     /// The number of live [`Delivery`] values plus acquisitions in progress.
-    in_hand: AtomicUsize,
+    active_deliveries: AtomicUsize,
     /// The `close` calls that wait for `active_deliveries` to reach zero.
-    closers: Mutex<Vec<Arc<Waiter>>>,
+    close_waiters: Mutex<Vec<Arc<Waiter>>>,
 }
 
 /// How long a worker sleeps after a retriable error.
-const PAUSE: Duration = Duration::from_millis(200);
+const ERROR_BACKOFF: Duration = Duration::from_millis(200);
 
-impl Pool {
+impl WorkerPool {
     /// Returns the duration of a worker's acquisition lock.
-    pub(super) fn lock(&self) -> Duration {
-        self.lock.unwrap_or_else(|| self.member.group.job_time_limit())
+    pub(super) fn lock_duration(&self) -> Duration {
+        self.lock_duration.unwrap_or_else(|| self.member.group.job_timeout())
     }
 
-    pub(super) fn note_end(&self) {
-        if self.in_hand.fetch_sub(1, Ordering::AcqRel) == 1 {
-            let closers = self.closers.lock().clone();
-            for closer in &closers {
-                closer.wake_among_others();
+    pub(super) fn on_delivery_ended(&self) {
+        if self.active_deliveries.fetch_sub(1, Ordering::AcqRel) == 1 {
+            let close_waiters = self.close_waiters.lock().clone();
+            for closer in &close_waiters {
+                closer.wake_catching_panic();
             }
         }
     }
@@ -97,15 +97,15 @@ impl Pool {
 }
 
 impl Deliveries {
-    pub(super) fn new(engine: Arc<Engine>, member: Arc<ShareMember>, lock: Option<Duration>) -> Self {
-        let pool = Pool {
+    pub(super) fn new(engine: Arc<Engine>, member: Arc<ShareMember>, lock_duration: Option<Duration>) -> Self {
+        let pool = WorkerPool {
             engine,
             member,
-            lock,
-            idle: Idle::default(),
+            lock_duration,
+            idle: IdleWorkers::default(),
             is_closing: AtomicBool::new(false),
-            in_hand: AtomicUsize::new(0),
-            closers: Mutex::default(),
+            active_deliveries: AtomicUsize::new(0),
+            close_waiters: Mutex::default(),
         };
         Deliveries { pool: Arc::new(pool) }
     }
@@ -123,22 +123,22 @@ impl Deliveries {
     fn acquire(&self, has_handler: bool) -> Result<Option<Delivery>> {
         self.pool.engine.check_open()?;
         // Increment before checking `is_closing`, so that `close` also waits for acquisitions in progress.
-        self.pool.in_hand.fetch_add(1, Ordering::AcqRel);
+        self.pool.active_deliveries.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
-        let want = Want {
+        let request = AcquireRequest {
             member: self.pool.member.number,
-            count: 1,
-            bytes: usize::MAX,
-            is_whole: false,
-            is_first: true,
-            lock: self.pool.lock(),
+            max_records: 1,
+            max_bytes: usize::MAX,
+            whole_batches: false,
+            is_poll_empty: true,
+            lock_duration: self.pool.lock_duration(),
             has_handler,
         };
-        let taken = if self.pool.is_closing() { Ok(None) } else { self.pool.member.acquire(want) };
+        let taken = if self.pool.is_closing() { Ok(None) } else { self.pool.member.acquire(request) };
         match taken {
             Ok(Some(acquired)) => Ok(Some(Delivery::new(&self.pool, acquired))),
             nothing => {
-                self.pool.note_end();
+                self.pool.on_delivery_ended();
                 nothing.map(|_| None)
             }
         }
@@ -162,12 +162,12 @@ impl Deliveries {
             return Ok(Some(delivery));
         }
         let waiter = Arc::<Waiter>::default();
-        let place = self.pool.idle.enter(&waiter);
+        let idle_entry = self.pool.idle.enter(&waiter);
         loop {
-            let _watch = if place.is_first() { Some(self.pool.member.watch(&waiter)?) } else { None };
+            let _watch = if idle_entry.is_first() { Some(self.pool.member.watch(&waiter)?) } else { None };
             let taken = self.acquire(has_handler)?;
-            let is_over = || deadline.is_some_and(|deadline| deadline <= clock.instant());
-            if taken.is_some() || self.pool.is_closing() || is_over() {
+            let is_timed_out = || deadline.is_some_and(|deadline| deadline <= clock.instant());
+            if taken.is_some() || self.pool.is_closing() || is_timed_out() {
                 return Ok(taken);
             }
             waiter.wait_until(deadline);
@@ -224,20 +224,20 @@ impl Deliveries {
     pub(super) fn work_until<E: IntoEnd>(
         &self,
         mut handler: impl FnMut(&Delivery) -> E,
-        pause: Duration,
-        is_over: impl Fn() -> Result<bool>,
+        idle_timeout: Duration,
+        is_done: impl Fn() -> Result<bool>,
     ) -> Result<()> {
         let mut next = None;
         loop {
             let job = match next.take() {
                 Some(job) => job,
-                None => match self.acquire_within(pause, true) {
+                None => match self.acquire_within(idle_timeout, true) {
                     Ok(Some(job)) => job,
-                    Ok(None) if self.pool.is_closing() || is_over()? => return Ok(()),
+                    Ok(None) if self.pool.is_closing() || is_done()? => return Ok(()),
                     Ok(None) => continue,
                     Err(error) if error.is_retriable() => {
                         tracing::warn!("a worker cannot acquire a record and will retry: {error}");
-                        Arc::<Waiter>::default().wait_until(Some(self.pool.engine.clock.instant() + PAUSE));
+                        Arc::<Waiter>::default().wait_until(Some(self.pool.engine.clock.instant() + ERROR_BACKOFF));
                         continue;
                     }
                     Err(error) => return Err(error),
@@ -245,9 +245,9 @@ impl Deliveries {
             };
             let end = match catch_unwind(AssertUnwindSafe(|| handler(&job).into_end())) {
                 Ok(end) => end,
-                Err(panic) => of_panic(&*panic),
+                Err(panic) => end_from_panic(&*panic),
             };
-            let write = job.end_later(end);
+            let write = job.end_deferred(end);
             next = self.acquire(true).unwrap_or(None); // the next iteration reports an error that persists
             write(); // no-op if the acquisition above wrote to the same partition
         }
@@ -264,8 +264,8 @@ impl Deliveries {
     pub fn close(&self, grace: Duration) -> Result<u64> {
         let waiter = self.begin_close();
         let deadline = self.pool.engine.clock.instant().checked_add(grace);
-        while self.has_some_in_hand() && waiter.wait_until(deadline) {}
-        self.end_close(&waiter)
+        while self.has_active_deliveries() && waiter.wait_until(deadline) {}
+        self.finish_close(&waiter)
     }
 
     /// Closes the pool like [`close`](Deliveries::close), but waits without blocking the task. Dropping the future
@@ -278,16 +278,16 @@ impl Deliveries {
         let (waiter, engine) = (self.begin_close(), &self.pool.engine);
         let deadline = engine.clock.instant().checked_add(grace);
         let _ticket = deadline.map(|deadline| engine.deadlines.add(deadline, &waiter));
-        while self.has_some_in_hand() && deadline.is_none_or(|deadline| engine.clock.instant() < deadline) {
+        while self.has_active_deliveries() && deadline.is_none_or(|deadline| engine.clock.instant() < deadline) {
             waiter.woken().await;
         }
-        self.end_close(&waiter)
+        self.finish_close(&waiter)
     }
 
     /// Stops new deliveries. Returns a waiter that is woken when the last delivery has ended.
     fn begin_close(&self) -> Arc<Waiter> {
         let waiter = Arc::<Waiter>::default();
-        self.pool.closers.lock().push(Arc::clone(&waiter));
+        self.pool.close_waiters.lock().push(Arc::clone(&waiter));
         self.pool.is_closing.store(true, Ordering::Release);
         fence(Ordering::SeqCst); // either this thread sees a worker's increment, or the worker sees `is_closing`
         self.pool.idle.wake_all();
@@ -295,18 +295,18 @@ impl Deliveries {
         waiter
     }
 
-    fn has_some_in_hand(&self) -> bool {
-        0 < self.pool.in_hand.load(Ordering::Acquire)
+    fn has_active_deliveries(&self) -> bool {
+        0 < self.pool.active_deliveries.load(Ordering::Acquire)
     }
 
     /// Releases the records that are still acquired, and leaves the group.
-    fn end_close(&self, waiter: &Arc<Waiter>) -> Result<u64> {
-        self.pool.closers.lock().retain(|closer| !Arc::ptr_eq(closer, waiter));
+    fn finish_close(&self, waiter: &Arc<Waiter>) -> Result<u64> {
+        self.pool.close_waiters.lock().retain(|closer| !Arc::ptr_eq(closer, waiter));
         if self.pool.engine.check_open().is_err() {
             return Ok(0); // the broker released them when it closed
         }
-        let given_back = self.pool.member.give_back(false);
+        let released = self.pool.member.release_all(false);
         self.pool.member.leave();
-        given_back
+        released
     }
 }

@@ -4,13 +4,13 @@ use std::fmt;
 use std::ops::Deref;
 use std::time::Duration;
 
-use super::deliveries::Pool;
-use super::end::{End, describe};
+use super::deliveries::WorkerPool;
+use super::end::{End, failure_reason};
 use crate::consumer::ConsumerRecord;
 use crate::error::Result;
 use crate::log::Records;
 use crate::record::{Headers, Record};
-use crate::share::{Acquired, Part, ShareAck, SharePartition, Verdict};
+use crate::share::{AckAction, AcquiredRecords, DeliveryRange, ShareAck, SharePartition};
 use crate::sync::Arc;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
@@ -22,9 +22,9 @@ use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 /// [`renew`](Delivery::renew) restarts it.
 #[derive(Debug)]
 pub struct Delivery {
-    pool: Arc<Pool>,
+    pool: Arc<WorkerPool>,
     share: Arc<SharePartition>,
-    part: Part,
+    range: DeliveryRange,
     count: i16,
     record: JobRecord,
     is_ended: bool,
@@ -37,9 +37,9 @@ pub struct JobRecord {
 }
 
 impl Delivery {
-    pub(super) fn new(pool: &Arc<Pool>, acquired: Acquired) -> Self {
-        let Acquired { share, records, part, count, .. } = acquired;
-        Delivery { pool: Arc::clone(pool), share, part, count, record: JobRecord { records }, is_ended: false }
+    pub(super) fn new(pool: &Arc<WorkerPool>, acquired: AcquiredRecords) -> Self {
+        let AcquiredRecords { share, records, range, delivery_count: count, .. } = acquired;
+        Delivery { pool: Arc::clone(pool), share, range, count, record: JobRecord { records }, is_ended: false }
     }
 
     /// Returns how often the record has been delivered, including this delivery.
@@ -58,7 +58,7 @@ impl Delivery {
     /// `reason` is shown in descriptions and in the dead letter, truncated to 4 KiB. It includes the causes of an
     /// error, as described at [`End::from_error`], and survives a restart.
     pub fn fail(self, reason: impl fmt::Display) -> ShareAck {
-        self.end(End::Fail(describe(&reason)))
+        self.end(End::Fail(failure_reason(&reason)))
     }
 
     /// Redelivers the job after `delay`, without counting this delivery as an attempt. Use it when a service is busy,
@@ -69,7 +69,7 @@ impl Delivery {
 
     /// Rejects a job that can never succeed. It moves to the dead-letter topic without further attempts.
     pub fn reject(self, reason: impl fmt::Display) -> ShareAck {
-        self.end(End::Reject(describe(&reason)))
+        self.end(End::Reject(failure_reason(&reason)))
     }
 
     /// Renews the job's lock, so that the worker has the full timeout again.
@@ -79,30 +79,30 @@ impl Delivery {
     /// [`InvalidRecordState`](crate::ErrorKind::InvalidRecordState) if the lock has already expired. Another worker may
     /// have acquired the record.
     pub fn renew(&self) -> Result<()> {
-        self.share.renew(self.part, self.pool.lock())
+        self.share.renew(self.range, self.pool.lock_duration())
     }
 
     /// Acknowledges the job with the given outcome.
     pub fn end(mut self, end: End) -> ShareAck {
-        ShareAck::new(self.mark(end).and_then(|round| round.map(|round| self.share.write(&round)).transpose()))
+        ShareAck::new(self.mark_ended(end).and_then(|round| round.map(|round| self.share.write(&round)).transpose()))
     }
 
     /// Marks the outcome as pending, and returns a closure that writes it. The worker's next acquisition can then share
     /// the write.
-    pub(super) fn end_later(mut self, end: End) -> impl FnOnce() {
-        let marked = self.mark(end);
+    pub(super) fn end_deferred(mut self, end: End) -> impl FnOnce() {
+        let marked = self.mark_ended(end);
         move || drop(ShareAck::new(marked.and_then(|round| round.map(|round| self.share.write(&round)).transpose())))
     }
 
-    fn mark(&mut self, end: End) -> Result<Option<Arc<crate::share::Round>>> {
+    fn mark_ended(&mut self, end: End) -> Result<Option<Arc<crate::share::WriteRound>>> {
         self.is_ended = true;
-        let verdict = match end {
-            End::Accept => Verdict::Accept,
-            End::Fail(reason) => Verdict::Fail(reason),
-            End::Postpone(delay) => Verdict::Postpone(delay),
-            End::Reject(reason) => Verdict::Reject(reason),
+        let action = match end {
+            End::Accept => AckAction::Accept,
+            End::Fail(reason) => AckAction::Fail(reason),
+            End::Postpone(delay) => AckAction::Postpone(delay),
+            End::Reject(reason) => AckAction::Reject(reason),
         };
-        self.share.end_one(self.part, self.count, verdict)
+        self.share.end_single_delivery(self.range, self.count, action)
     }
 }
 
@@ -111,11 +111,11 @@ impl Drop for Delivery {
         if !self.is_ended {
             let reason = if std::thread::panicking() { "the worker panicked" } else { "the worker dropped it" };
             // If the broker is closed, it has already released the record.
-            if let Ok(Some(round)) = self.mark(End::Fail(reason.to_owned())) {
+            if let Ok(Some(round)) = self.mark_ended(End::Fail(reason.to_owned())) {
                 let _ = self.share.write(&round);
             }
         }
-        self.pool.note_end();
+        self.pool.on_delivery_ended();
     }
 }
 
@@ -181,14 +181,14 @@ impl JobRecord {
     /// [`ProducerRecord::forward`](crate::ProducerRecord::forward).
     pub fn to_consumed(&self) -> ConsumedRecord {
         match self.record() {
-            Some(record) => copy_of(self.topic_partition(), &record),
+            Some(record) => to_consumed_record(self.topic_partition(), &record),
             None => ConsumedRecord::new(self.topic_partition().clone(), -1),
         }
     }
 }
 
 /// Copies a record into an owned [`ConsumedRecord`].
-pub(super) fn copy_of(partition: &TopicPartition, record: &Record<'_>) -> ConsumedRecord {
+pub(super) fn to_consumed_record(partition: &TopicPartition, record: &Record<'_>) -> ConsumedRecord {
     ConsumerRecord::new(partition, *record).into()
 }
 

@@ -42,7 +42,7 @@ impl End {
 const CAUSES_MAX: usize = 32;
 
 /// Formats a failure with its causes. The alternate format makes `anyhow` and `eyre` print theirs.
-pub(super) fn describe<E: fmt::Display>(error: &E) -> String {
+pub(super) fn failure_reason<E: fmt::Display>(error: &E) -> String {
     crate::sys::as_error(error).map_or_else(|| format!("{error:#}"), with_causes)
 }
 
@@ -85,13 +85,13 @@ impl<T: IntoEnd, E: fmt::Display> IntoEnd for Result<T, E> {
     fn into_end(self) -> End {
         match self {
             Ok(end) => end.into_end(),
-            Err(error) => End::Fail(describe(&error)),
+            Err(error) => End::Fail(failure_reason(&error)),
         }
     }
 }
 
 /// Converts the payload of a handler's panic to a failure.
-pub(super) fn of_panic(payload: &(dyn Any + Send)) -> End {
+pub(super) fn end_from_panic(payload: &(dyn Any + Send)) -> End {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
     End::Fail(format!("the handler panicked: {}", text.unwrap_or("it said nothing")))

@@ -8,38 +8,38 @@ use crate::wait::Waiter;
 
 /// The idle workers of a pool. The first one waits on the log for new records.
 #[derive(Debug, Default)]
-pub(super) struct Idle(Mutex<VecDeque<Arc<Waiter>>>);
+pub(super) struct IdleWorkers(Mutex<VecDeque<Arc<Waiter>>>);
 
 /// A worker's entry in the idle queue. Dropping it removes the worker from the queue.
 #[derive(Debug)]
-pub(super) struct Place<'a> {
-    idle: &'a Idle,
+pub(super) struct IdleEntry<'a> {
+    idle: &'a IdleWorkers,
     waiter: Arc<Waiter>,
 }
 
-impl Idle {
-    pub(super) fn enter(&self, waiter: &Arc<Waiter>) -> Place<'_> {
+impl IdleWorkers {
+    pub(super) fn enter(&self, waiter: &Arc<Waiter>) -> IdleEntry<'_> {
         self.0.lock().push_back(Arc::clone(waiter));
-        Place { idle: self, waiter: Arc::clone(waiter) }
+        IdleEntry { idle: self, waiter: Arc::clone(waiter) }
     }
 
     /// Wakes all idle workers, so that they notice that the pool is closing.
     pub(super) fn wake_all(&self) {
         let all: Vec<_> = self.0.lock().iter().cloned().collect();
         for waiter in &all {
-            waiter.wake_among_others();
+            waiter.wake_catching_panic();
         }
     }
 }
 
-impl Place<'_> {
+impl IdleEntry<'_> {
     /// Returns whether this worker is first in the queue, and so must wait on the log.
     pub(super) fn is_first(&self) -> bool {
         self.idle.0.lock().front().is_some_and(|first| Arc::ptr_eq(first, &self.waiter))
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for IdleEntry<'_> {
     fn drop(&mut self) {
         let next = {
             let mut idle = self.idle.0.lock();
@@ -48,7 +48,7 @@ impl Drop for Place<'_> {
             idle.front().filter(|_| was_first).cloned()
         };
         if let Some(next) = next {
-            next.wake_among_others(); // it checks for more records, then waits on the log
+            next.wake_catching_panic(); // it checks for more records, then waits on the log
         }
     }
 }

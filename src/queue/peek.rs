@@ -1,11 +1,11 @@
 //! Read-only listing of unfinished jobs and dead letters, also while another process has the directory open.
 
 use super::dead_letters::{DeadLetter, read_page};
-use super::delivery::copy_of;
+use super::delivery::to_consumed_record;
 use crate::broker::ReadOnlyBroker;
 use crate::error::{ErrorKind, Result};
-use crate::schedule::recorded_overdue_records;
-use crate::share::{Unfinished, redrive_group};
+use crate::schedule::read_overdue_records;
+use crate::share::{UnfinishedRecords, redrive_group};
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
@@ -42,13 +42,10 @@ impl ReadOnlyBroker {
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), and errors from reading the directory.
     pub fn unfinished(&self, group: &str, partition: &TopicPartition, max: usize) -> Result<Vec<ConsumedRecord>> {
         // The schedule is read before the topic, so that a record that moves in between is not missed.
-        let overdue = if partition.partition() == 0 {
-            recorded_overdue_records(self.place(), partition, max)?
-        } else {
-            Vec::new()
-        };
+        let overdue =
+            if partition.partition() == 0 { read_overdue_records(self.layout(), partition, max)? } else { Vec::new() };
         let partition = self.partition(partition)?;
-        let unfinished = Unfinished::read(self.place(), group, &partition)?;
+        let unfinished = UnfinishedRecords::read(self.layout(), group, &partition)?;
         let mut found = read_unfinished(&partition, |from| unfinished.next_from(from), 0, max, Some)?;
         found.extend(overdue.into_iter().take(max - found.len()));
         Ok(found)
@@ -76,7 +73,7 @@ impl ReadOnlyBroker {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
             Err(error) => Err(error),
         };
-        let stored = crate::share::recorded_dead_letter_topic(self.place(), group)?;
+        let stored = crate::share::read_dead_letter_topic(self.layout(), group)?;
         let mut found = stored.map(|name| partitions(&name)).transpose()?.flatten();
         if found.is_none() {
             found = partitions(&format!("dlq.{group}"))?;
@@ -89,9 +86,9 @@ impl ReadOnlyBroker {
         let Some((topic, partitions)) = found else { return Ok(Vec::new()) };
         read_page(partitions, after, max, |number| {
             let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
-            let unfinished = match Unfinished::read(self.place(), &redrive_group(&topic), &partition) {
+            let unfinished = match UnfinishedRecords::read(self.layout(), &redrive_group(&topic), &partition) {
                 Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => {
-                    Unfinished::all_from(partition.log_start()?)
+                    UnfinishedRecords::all_from(partition.log_start()?)
                 }
                 unfinished => unfinished?,
             };
@@ -119,9 +116,9 @@ pub(super) fn read_unfinished<T>(
             }
             fetched => fetched?.decode(true)?,
         };
-        let left = records.iter().filter(|record| next_unfinished(record.offset()) == record.offset());
-        let left = left.filter_map(|record| convert(copy_of(records.partition(), &record)));
-        found.extend(left.take(max - found.len()));
+        let remaining = records.iter().filter(|record| next_unfinished(record.offset()) == record.offset());
+        let remaining = remaining.filter_map(|record| convert(to_consumed_record(records.partition(), &record)));
+        found.extend(remaining.take(max - found.len()));
         if records.next_offset() <= offset {
             break;
         }

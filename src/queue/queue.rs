@@ -53,10 +53,10 @@ pub struct QueueConfig {
 }
 
 /// The longest duration in a setting, about 25 days. Longer ones saturate.
-const SETTING_MAX: Duration = Duration::from_millis(i32::MAX as u64);
+const MAX_DURATION_SETTING: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// How long an idle worker waits for a job before it checks whether the queue is empty.
-const PAUSE: Duration = Duration::from_millis(10);
+const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl QueueConfig {
     /// Returns the defaults: five attempts within six minutes, up to five minutes per attempt, and jobs that survive a
@@ -82,7 +82,7 @@ impl QueueConfig {
     ///
     /// The delay after the nth attempt is n⁴ times as long, up to one day.
     pub fn retry_backoff(mut self, wait: Duration) -> Self {
-        self.group = self.group.share_retry_backoff(wait.min(SETTING_MAX));
+        self.group = self.group.share_retry_backoff(wait.min(MAX_DURATION_SETTING));
         self
     }
 
@@ -96,7 +96,7 @@ impl QueueConfig {
     /// The attempt then fails, unless its worker [renews](Delivery::renew) the lock. [`Queue::work`] does not start the job
     /// again while its handler is still running.
     pub fn job_timeout(mut self, time: Duration) -> Self {
-        self.group = self.group.max_poll_interval(time.min(SETTING_MAX));
+        self.group = self.group.max_poll_interval(time.min(MAX_DURATION_SETTING));
         self
     }
 
@@ -188,28 +188,30 @@ impl Broker {
     fn open_queue(&self, name: &str, settings: Option<ShareConsumerConfig>, topic: TopicConfig) -> Result<Queue> {
         check_topic_name(name)?;
         self.engine().check_open()?;
-        let time_limit = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
+        let job_timeout = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
         let was_queue = self.engine().shares.was_queue(name);
         let member = self.engine().shares.join_queue(name, settings)?; // first, so that invalid settings create no topic
-        let topic = match self.engine().create_topic_after(name, 1, topic.retention_share_hold(true), was_queue) {
-            Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
-                let config = self.topic(name)?.config().clone();
-                if config.get_retention_share_hold() {
-                    config
-                } else {
-                    self.alter_topic(name, config.retention_share_hold(true))?.config().clone()
+        let topic =
+            match self.engine().create_topic_replacing_queue(name, 1, topic.retention_share_hold(true), was_queue) {
+                Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
+                    let config = self.topic(name)?.config().clone();
+                    if config.get_retention_share_hold() {
+                        config
+                    } else {
+                        self.alter_topic(name, config.retention_share_hold(true))?.config().clone()
+                    }
                 }
-            }
-            created => TopicConfig::clone(created?.config()),
-        };
+                created => TopicConfig::clone(created?.config()),
+            };
         member.subscribe(&[name])?;
-        let sending = ProducerConfig::new();
-        let sending =
-            sending.clone().max_request_size(topic.get_max_message_bytes().max(sending.get_max_request_size()));
+        let producer_config = ProducerConfig::new();
+        let producer_config = producer_config
+            .clone()
+            .max_request_size(topic.get_max_message_bytes().max(producer_config.get_max_request_size()));
         Ok(Queue {
             name: name.into(),
-            producer: Arc::new(self.producer(sending)?),
-            deliveries: Deliveries::new(Arc::clone(self.engine()), member, time_limit),
+            producer: Arc::new(self.producer(producer_config)?),
+            deliveries: Deliveries::new(Arc::clone(self.engine()), member, job_timeout),
             engine: Arc::clone(self.engine()),
         })
     }
@@ -320,7 +322,7 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if `workers` is 0, and the errors of [`Deliveries::work`]. Such an error
     /// in one worker stops all workers.
     pub fn work<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
-        self.on_threads(workers, || self.deliveries.work(&handler))
+        self.run_on_threads(workers, || self.deliveries.work(&handler))
     }
 
     /// Runs jobs like [`work`](Queue::work), until every job is done or has moved to the dead-letter topic.
@@ -343,10 +345,10 @@ impl Queue {
     ///
     /// The same as [`work`](Queue::work).
     pub fn work_until_empty<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
-        self.on_threads(workers, || self.deliveries.work_until(&handler, PAUSE, || self.is_empty()))
+        self.run_on_threads(workers, || self.deliveries.work_until(&handler, EMPTY_CHECK_INTERVAL, || self.is_empty()))
     }
 
-    fn on_threads(&self, workers: usize, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
+    fn run_on_threads(&self, workers: usize, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
         if workers == 0 {
             return Err(Error::illegal_argument("cannot run a queue with 0 workers: pass at least 1"));
         }

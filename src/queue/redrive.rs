@@ -1,12 +1,12 @@
 //! Redrive: resending the records of dead letters to a topic.
 
 use super::dead_letters::{DeadLetter, Redriven};
-use super::delivery::copy_of;
+use super::delivery::to_consumed_record;
 use crate::broker::Engine;
 use crate::client::partition_for_key;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchBuilder;
-use crate::share::{DEAD_LETTER_PREFIX, append_moved};
+use crate::share::{DEAD_LETTER_PREFIX, append_moved_record};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, check_topic_name};
 use crate::types::{ConsumedRecord, Offset};
@@ -47,7 +47,7 @@ impl<'a> Redrive<'a> {
     /// longer exists.
     fn append(&self, dead: DeadLetter) -> Result<Option<(Arc<Partition>, Offset)>> {
         let origin = dead.origin.clone();
-        let Some(record) = (if dead.has_copy() { Some(dead.letter) } else { self.original(&dead)? }) else {
+        let Some(record) = (if dead.has_copy() { Some(dead.letter) } else { self.read_original(&dead)? }) else {
             return Ok(None);
         };
         let name = self.to.unwrap_or(origin.topic());
@@ -60,28 +60,29 @@ impl<'a> Redrive<'a> {
         let headers = headers.map(|(name, value)| (name.as_str(), value.as_deref()));
         let mut batch = BatchBuilder::new();
         batch.push(self.engine.clock.now(), key, record.value.as_deref(), headers);
-        let end = append_moved(&self.engine.topics, partition, &mut batch, key.is_some(), name == origin.topic())?;
+        let end =
+            append_moved_record(&self.engine.topics, partition, &mut batch, key.is_some(), name == origin.topic())?;
         Ok(Some((Arc::clone(partition), end)))
     }
 
-    fn original(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {
+    fn read_original(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {
         let read = || {
             let partition = self.engine.topics.partition(&dead.origin)?;
             partition.fetch(dead.offset, &FetchOptions::new().max_bytes(1))?.decode(true)
         };
         let records = match read() {
             Ok(records) => records,
-            Err(error) if is_gone(&error) => return Ok(None),
+            Err(error) if is_original_unavailable(&error) => return Ok(None),
             Err(error) => return Err(error),
         };
         let record = records.iter().find(|record| record.offset() == dead.offset);
         // A recreated topic has another record at that offset.
         let record = record.filter(|record| dead.may_have_timestamp(record.timestamp()));
-        Ok(record.map(|record| copy_of(records.partition(), &record)))
+        Ok(record.map(|record| to_consumed_record(records.partition(), &record)))
     }
 }
 
-fn is_gone(error: &Error) -> bool {
+fn is_original_unavailable(error: &Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::OffsetOutOfRange { .. }

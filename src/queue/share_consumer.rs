@@ -9,7 +9,9 @@ use crate::config::{AcknowledgementMode, AcquireMode, ShareConsumerConfig};
 use crate::consumer::{ConsumerRecord, ConsumerRecords};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Records;
-use crate::share::{Acquired, Part, Round, ShareAck, ShareMember, SharePartition, Verdict, Want};
+use crate::share::{
+    AckAction, AcquireRequest, AcquiredRecords, DeliveryRange, ShareAck, ShareMember, SharePartition, WriteRound,
+};
 use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition};
 use crate::wait::{Waiter, Waker};
@@ -27,21 +29,21 @@ pub struct ShareConsumer {
     member: Arc<ShareMember>,
     waiter: Arc<Waiter>,
     /// The records that the last poll returned.
-    polled: Vec<Polled>,
+    polled: Vec<PolledDelivery>,
 }
 
 /// The records of one delivery that a poll has returned, with their acknowledgements.
 #[derive(Debug)]
-struct Polled {
+struct PolledDelivery {
     share: Arc<SharePartition>,
-    part: Part,
+    part: DeliveryRange,
     records: Records,
-    count: i16,
+    delivery_count: i16,
     /// The acknowledgement of each record, in offset order.
-    said: Vec<Option<AcknowledgeType>>,
+    acks: Vec<Option<AcknowledgeType>>,
     /// For each record, the number of the submission that passed its acknowledgement to the group, or 0 if none has.
-    sent: Vec<u32>,
-    sendings: u32,
+    submitted_in: Vec<u32>,
+    submission_count: u32,
 }
 
 /// The acknowledgement of a record, with Kafka's numeric values.
@@ -115,7 +117,7 @@ impl ShareConsumer {
         }
         loop {
             let _watch = self.member.watch(&self.waiter)?;
-            if let Some(records) = self.look()? {
+            if let Some(records) = self.try_acquire()? {
                 return Ok(records);
             }
             if deadline.is_some_and(|deadline| deadline <= clock.instant()) {
@@ -142,7 +144,7 @@ impl ShareConsumer {
         let _ticket = deadline.map(|deadline| self.engine.deadlines.add(deadline, &waiter));
         loop {
             let _watch = self.member.watch(&waiter)?;
-            if let Some(records) = self.look()? {
+            if let Some(records) = self.try_acquire()? {
                 return Ok(records);
             }
             if deadline.is_some_and(|deadline| deadline <= clock.instant()) {
@@ -158,7 +160,7 @@ impl ShareConsumer {
         if !self.member.is_subscribed() {
             return Err(Error::illegal_state("cannot poll: the share consumer has not subscribed to any topic"));
         }
-        if self.is_explicit() && self.polled.iter().any(|polled| polled.said.iter().any(Option::is_none)) {
+        if self.is_explicit() && self.polled.iter().any(|polled| polled.acks.iter().any(Option::is_none)) {
             let reason = "cannot poll: a record of the last poll was not acknowledged, which \
                  share.acknowledgement.mode=explicit requires";
             return Err(Error::illegal_state(reason));
@@ -167,12 +169,12 @@ impl ShareConsumer {
             return Err(Error::new(ErrorKind::Wakeup));
         }
         // The acknowledgements are written together with the next acquisition.
-        let sent = self.send();
-        let (looked, former) = match self.take_renewed() {
+        let sent = self.submit_acks();
+        let (acquired, previous) = match self.renew_requested() {
             Some(renewed) => (Ok(Some(renewed)), Vec::new()),
             None => {
-                let former = std::mem::take(&mut self.polled);
-                (self.look(), former)
+                let previous = std::mem::take(&mut self.polled);
+                (self.try_acquire(), previous)
             }
         };
         let written = write_all(sent);
@@ -181,45 +183,46 @@ impl ShareConsumer {
                 tracing::warn!(%partition, "an acknowledgement failed: {error}");
             }
         }
-        let failed = written.iter().find_map(|(_, outcome)| outcome.as_ref().err().filter(|error| !is_over(error)));
-        match (looked, failed) {
+        let failed =
+            written.iter().find_map(|(_, outcome)| outcome.as_ref().err().filter(|error| !is_permanent_failure(error)));
+        match (acquired, failed) {
             (Ok(None) | Err(_), Some(error)) => {
                 // The records are still acquired, so the next call submits their acknowledgements again.
-                self.polled = former;
-                self.take_back(&written);
-                self.polled.retain(|polled| polled.sent.contains(&0));
+                self.polled = previous;
+                self.unsubmit_failed_acks(&written);
+                self.polled.retain(|polled| polled.submitted_in.contains(&0));
                 Err(error.clone())
             }
-            (looked, _) => looked,
+            (acquired, _) => acquired,
         }
     }
 
-    fn look(&mut self) -> Result<Option<ConsumerRecords>> {
+    fn try_acquire(&mut self) -> Result<Option<ConsumerRecords>> {
         self.engine.check_open()?;
         if self.waiter.take_interruption() {
             return Err(Error::new(ErrorKind::Wakeup));
         }
-        let mut left = self.config.get_max_poll_records();
+        let mut remaining = self.config.get_max_poll_records();
         let is_whole = self.config.get_share_acquire_mode() == AcquireMode::BatchOptimized;
-        while 0 < left {
-            let want = Want {
+        while 0 < remaining {
+            let request = AcquireRequest {
                 member: self.member.number,
-                count: left,
-                bytes: usize::MAX,
-                is_whole,
-                is_first: self.polled.is_empty(),
-                lock: self.config.get_share_record_lock_duration(),
+                max_records: remaining,
+                max_bytes: usize::MAX,
+                whole_batches: is_whole,
+                is_poll_empty: self.polled.is_empty(),
+                lock_duration: self.config.get_share_record_lock_duration(),
                 has_handler: false,
             };
-            let acquired = match self.member.acquire(want) {
+            let acquired = match self.member.acquire(request) {
                 Ok(acquired) => acquired,
                 Err(error) if self.polled.is_empty() => return Err(error),
                 Err(_) => None, // the next poll reports an error that persists
             };
             let Some(acquired) = acquired else { break };
-            left = left.saturating_sub(acquired.records.len());
-            let is_alone = acquired.is_alone;
-            self.polled.push(Polled::new(acquired));
+            remaining = remaining.saturating_sub(acquired.records.len());
+            let is_alone = acquired.is_unbatched;
+            self.polled.push(PolledDelivery::new(acquired));
             if is_alone {
                 break;
             }
@@ -228,7 +231,7 @@ impl ShareConsumer {
     }
 
     fn records(&self) -> ConsumerRecords {
-        ConsumerRecords::delivered(self.polled.iter().map(|polled| (polled.records.clone(), polled.count)))
+        ConsumerRecords::delivered(self.polled.iter().map(|polled| (polled.records.clone(), polled.delivery_count)))
     }
 
     fn is_explicit(&self) -> bool {
@@ -266,16 +269,16 @@ impl ShareConsumer {
             Error::illegal_state(format!("the last poll did not return the record at offset {offset} of {partition}"))
         };
         let found = self.polled.iter_mut().filter(|polled| polled.records.partition() == partition);
-        let (polled, at) = found
-            .filter_map(|polled| Some((polled.find(offset)?, polled)))
-            .map(|(at, polled)| (polled, at))
+        let (polled, index) = found
+            .filter_map(|polled| Some((polled.index_of(offset)?, polled)))
+            .map(|(index, polled)| (polled, index))
             .next()
             .ok_or_else(unknown)?;
-        if polled.sent.get(at).is_some_and(|sent| 0 < *sent) {
+        if polled.submitted_in.get(index).is_some_and(|sent| 0 < *sent) {
             return Err(unknown());
         }
-        if let Some(said) = polled.said.get_mut(at) {
-            *said = Some(acknowledgement);
+        if let Some(acks) = polled.acks.get_mut(index) {
+            *acks = Some(acknowledgement);
         }
         Ok(())
     }
@@ -301,34 +304,35 @@ impl ShareConsumer {
     /// The same as [`commit_sync`](ShareConsumer::commit_sync).
     pub fn commit_async(&mut self) -> Result<Vec<(TopicPartition, ShareAck)>> {
         self.engine.check_open()?;
-        let sent = self.send();
+        let sent = self.submit_acks();
         let written = write_all(sent);
-        self.take_back(&written);
+        self.unsubmit_failed_acks(&written);
         Ok(written.into_iter().map(|(partition, outcome)| (partition, ShareAck::new(outcome))).collect())
     }
 
     /// Marks the unsubmitted acknowledgements as pending in their share-partitions, atomically for each partition.
-    fn send(&mut self) -> Vec<Sent> {
+    fn submit_acks(&mut self) -> Vec<PendingAcks> {
         let is_explicit = self.is_explicit();
         let mut by_partition: Vec<(Arc<SharePartition>, Vec<_>)> = Vec::new();
         for polled in &mut self.polled {
-            let verdicts = polled.take_said(is_explicit);
+            let actions = polled.take_unsubmitted_acks(is_explicit);
             match by_partition.iter_mut().find(|(share, _)| Arc::ptr_eq(share, &polled.share)) {
-                Some((_, others)) => others.extend(verdicts),
-                None => by_partition.push((Arc::clone(&polled.share), verdicts)),
+                Some((_, others)) => others.extend(actions),
+                None => by_partition.push((Arc::clone(&polled.share), actions)),
             }
         }
-        let sent = by_partition.into_iter().filter(|(_, verdicts)| !verdicts.is_empty());
-        sent.map(|(share, verdicts)| (Arc::clone(&share), share.end(verdicts))).collect()
+        let sent = by_partition.into_iter().filter(|(_, actions)| !actions.is_empty());
+        sent.map(|(share, actions)| (Arc::clone(&share), share.end_deliveries(actions))).collect()
     }
 
     /// Resets the acknowledgements that could not be written to unsubmitted, so that they are retried.
-    fn take_back(&mut self, written: &[(TopicPartition, Outcome)]) {
-        let failed = written.iter().filter(|(_, outcome)| outcome.as_ref().is_err_and(|error| !is_over(error)));
+    fn unsubmit_failed_acks(&mut self, written: &[(TopicPartition, AckWriteResult)]) {
+        let failed =
+            written.iter().filter(|(_, outcome)| outcome.as_ref().is_err_and(|error| !is_permanent_failure(error)));
         for (partition, _) in failed {
             for polled in self.polled.iter_mut().filter(|polled| polled.records.partition() == partition) {
-                let last = polled.sendings;
-                for sent in polled.sent.iter_mut().filter(|sent| **sent == last) {
+                let last = polled.submission_count;
+                for sent in polled.submitted_in.iter_mut().filter(|sent| **sent == last) {
                     *sent = 0;
                 }
             }
@@ -337,15 +341,15 @@ impl ShareConsumer {
 
     /// Renews the locks of the records that were acknowledged with `Renew`, and returns those whose locks had not
     /// expired.
-    fn take_renewed(&mut self) -> Option<ConsumerRecords> {
+    fn renew_requested(&mut self) -> Option<ConsumerRecords> {
         let lock = self.config.get_share_record_lock_duration();
         let mut renewed = Vec::new();
         for polled in &self.polled {
-            let is_renewed = |at: &usize| polled.said.get(*at) == Some(&Some(AcknowledgeType::Renew));
-            for at in (0..polled.said.len()).filter(is_renewed) {
-                let Some(part) = polled.part_at(at) else { continue };
+            let is_renewed = |index: &usize| polled.acks.get(*index) == Some(&Some(AcknowledgeType::Renew));
+            for index in (0..polled.acks.len()).filter(is_renewed) {
+                let Some(part) = polled.range_at(index) else { continue };
                 match polled.share.renew(part, lock) {
-                    Ok(()) => renewed.push(polled.one(at, part)),
+                    Ok(()) => renewed.push(polled.single_record(index, part)),
                     Err(error) => tracing::warn!("cannot renew the lock of a record; it will be redelivered: {error}"),
                 }
             }
@@ -394,10 +398,10 @@ impl ShareConsumer {
             self.polled.clear(); // the broker released them when it closed
             return Ok(());
         }
-        let sent = if self.is_explicit() { self.send() } else { Vec::new() };
+        let sent = if self.is_explicit() { self.submit_acks() } else { Vec::new() };
         let outcome = write_all(sent).into_iter().try_for_each(|(_, outcome)| outcome.map(drop));
-        let has_some = !std::mem::take(&mut self.polled).is_empty();
-        let released = if has_some { self.member.give_back(true).map(drop) } else { Ok(()) };
+        let has_records = !std::mem::take(&mut self.polled).is_empty();
+        let released = if has_records { self.member.release_all(true).map(drop) } else { Ok(()) };
         outcome.and(released)
     }
 }
@@ -409,32 +413,40 @@ impl Drop for ShareConsumer {
 }
 
 /// A share-partition, and the round that must be written for its pending acknowledgements.
-type Sent = (Arc<SharePartition>, Result<Option<Arc<Round>>>);
+type PendingAcks = (Arc<SharePartition>, Result<Option<Arc<WriteRound>>>);
 
-type Outcome = Result<Option<crate::topic::PendingWrite>>;
+type AckWriteResult = Result<Option<crate::topic::PendingWrite>>;
 
 /// Returns whether a failed acknowledgement would fail again if it were retried.
-fn is_over(error: &Error) -> bool {
+fn is_permanent_failure(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidRecordState { .. } | ErrorKind::UnknownTopicOrPartition { .. })
 }
 
-fn write_all(sent: Vec<Sent>) -> Vec<(TopicPartition, Outcome)> {
-    let write = |(share, marked): Sent| {
+fn write_all(sent: Vec<PendingAcks>) -> Vec<(TopicPartition, AckWriteResult)> {
+    let write = |(share, marked): PendingAcks| {
         let outcome = marked.and_then(|round| round.map(|round| share.write(&round)).transpose());
         (share.name().clone(), outcome)
     };
     sent.into_iter().map(write).collect()
 }
 
-impl Polled {
-    fn new(acquired: Acquired) -> Self {
-        let Acquired { share, records, part, count, .. } = acquired;
+impl PolledDelivery {
+    fn new(acquired: AcquiredRecords) -> Self {
+        let AcquiredRecords { share, records, range: part, delivery_count, .. } = acquired;
         let len = records.len();
-        Polled { share, part, records, count, said: vec![None; len], sent: vec![0; len], sendings: 0 }
+        PolledDelivery {
+            share,
+            part,
+            records,
+            delivery_count,
+            acks: vec![None; len],
+            submitted_in: vec![0; len],
+            submission_count: 0,
+        }
     }
 
     /// Returns the index of the record at `offset`.
-    fn find(&self, offset: Offset) -> Option<usize> {
+    fn index_of(&self, offset: Offset) -> Option<usize> {
         if offset < self.part.first || self.part.last < offset {
             return None;
         }
@@ -444,57 +456,66 @@ impl Polled {
         self.records.iter().position(|record| record.offset() == offset)
     }
 
-    fn part_at(&self, at: usize) -> Option<Part> {
-        let offset = self.records.iter().nth(at)?.offset();
-        Some(Part { first: offset, last: offset, len: 1, delivery: self.part.delivery })
+    fn range_at(&self, index: usize) -> Option<DeliveryRange> {
+        let offset = self.records.iter().nth(index)?.offset();
+        Some(DeliveryRange { first: offset, last: offset, len: 1, delivery_id: self.part.delivery_id })
     }
 
     /// Returns a copy that holds only the record at `index`.
-    fn one(&self, at: usize, part: Part) -> Polled {
+    fn single_record(&self, index: usize, part: DeliveryRange) -> PolledDelivery {
         let mut records = self.records.clone();
-        if 0 < at {
-            records.split_to(at);
+        if 0 < index {
+            records.split_to(index);
         }
         let records = records.split_to(1);
         let share = Arc::clone(&self.share);
-        Polled { share, part, records, count: self.count, said: vec![None], sent: vec![0], sendings: 0 }
+        PolledDelivery {
+            share,
+            part,
+            records,
+            delivery_count: self.delivery_count,
+            acks: vec![None],
+            submitted_in: vec![0],
+            submission_count: 0,
+        }
     }
 
     /// Marks the unsubmitted acknowledgements as submitted, and returns them. In `implicit` mode, all records are
     /// accepted.
-    fn take_said(&mut self, is_explicit: bool) -> Vec<(Part, Verdict)> {
-        self.sendings += 1;
+    fn take_unsubmitted_acks(&mut self, is_explicit: bool) -> Vec<(DeliveryRange, AckAction)> {
+        self.submission_count += 1;
         if !is_explicit {
-            if self.sent.first().is_some_and(|sent| 0 < *sent) {
+            if self.submitted_in.first().is_some_and(|submitted_in| 0 < *submitted_in) {
                 return Vec::new();
             }
-            self.sent.fill(self.sendings);
-            return vec![(self.part, Verdict::Accept)];
+            self.submitted_in.fill(self.submission_count);
+            return vec![(self.part, AckAction::Accept)];
         }
-        let mut verdicts: Vec<(Part, Verdict)> = Vec::new();
+        let mut actions: Vec<(DeliveryRange, AckAction)> = Vec::new();
         let offsets = self.records.iter().map(|record| record.offset());
-        for ((offset, said), sent) in offsets.zip(&self.said).zip(&mut self.sent) {
-            let verdict = match said {
-                Some(AcknowledgeType::Accept) => Verdict::Accept,
-                Some(AcknowledgeType::Release) => Verdict::Release,
-                Some(AcknowledgeType::Reject) => Verdict::Reject("the consumer rejected it".to_owned()),
+        for ((offset, acks), submitted_in) in offsets.zip(&self.acks).zip(&mut self.submitted_in) {
+            let action = match acks {
+                Some(AcknowledgeType::Accept) => AckAction::Accept,
+                Some(AcknowledgeType::Release) => AckAction::Release,
+                Some(AcknowledgeType::Reject) => AckAction::Reject("the consumer rejected it".to_owned()),
                 Some(AcknowledgeType::Renew) | None => continue,
             };
-            if 0 < *sent {
+            if 0 < *submitted_in {
                 continue;
             }
-            *sent = self.sendings;
-            match verdicts.last_mut() {
+            *submitted_in = self.submission_count;
+            match actions.last_mut() {
                 // Consecutive accepted records are merged into one range.
-                Some((last, Verdict::Accept)) if matches!(verdict, Verdict::Accept) && last.last + 1 == offset => {
+                Some((last, AckAction::Accept)) if matches!(action, AckAction::Accept) && last.last + 1 == offset => {
                     (last.last, last.len) = (offset, last.len + 1);
                 }
                 _ => {
-                    let part = Part { first: offset, last: offset, len: 1, delivery: self.part.delivery };
-                    verdicts.push((part, verdict));
+                    let part =
+                        DeliveryRange { first: offset, last: offset, len: 1, delivery_id: self.part.delivery_id };
+                    actions.push((part, action));
                 }
             }
         }
-        verdicts
+        actions
     }
 }

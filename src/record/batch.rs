@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Deref;
 
-use super::compress::Inflater;
+use super::compress::Decompressor;
 use super::header::{BatchHeader, Compression, HEADER_LEN};
 use super::malformed::Malformed;
 use super::record::RawRecord;
@@ -50,16 +50,20 @@ impl<'a> Batch<'a> {
     /// Returns the uncompressed records, for [`check_records`](Batch::check_records) and `RecordIter`. An uncompressed
     /// batch is borrowed in place. Otherwise up to `limit` bytes are decompressed, replacing the decompressor's
     /// previous output.
-    pub(crate) fn records_area<'b>(&self, inflater: &'b mut Inflater, limit: usize) -> Result<&'b [u8], Malformed>
+    pub(crate) fn records_area<'b>(
+        &self,
+        decompressor: &'b mut Decompressor,
+        limit: usize,
+    ) -> Result<&'b [u8], Malformed>
     where
         'a: 'b,
     {
         match self.compression()? {
             Compression::None => Ok(self.records_bytes()),
             compression => {
-                inflater.out.clear();
-                inflater.inflate(compression, self.records_bytes(), limit)?;
-                Ok(inflater.out.as_slice())
+                decompressor.out.clear();
+                decompressor.decompress(compression, self.records_bytes(), limit)?;
+                Ok(decompressor.out.as_slice())
             }
         }
     }
@@ -72,17 +76,17 @@ impl<'a> Batch<'a> {
     /// Checks that `area`, the uncompressed records, holds exactly as many well-formed records as the header declares,
     /// and that their offsets increase and stay within the batch.
     pub(crate) fn check_records(&self, area: &[u8]) -> Result<(), Malformed> {
-        self.check_records_and(area, || {})
+        self.check_records_with(area, || {})
     }
 
     /// Like [`check_records`](Batch::check_records), but also calls `on_record` once per record.
     #[inline]
-    pub(crate) fn check_records_and(&self, area: &[u8], mut beside: impl FnMut()) -> Result<(), Malformed> {
+    pub(crate) fn check_records_with(&self, area: &[u8], mut on_record: impl FnMut()) -> Result<(), Malformed> {
         let count = self.record_count();
         let last_offset_delta = self.last_offset_delta();
         let (mut rest, mut previous) = (area, -1);
         for index in 0..count {
-            let (record, behind) = match RawRecord::read_short(rest) {
+            let (record, after) = match RawRecord::read_fast(rest) {
                 Some(short) => short,
                 None if rest.is_empty() => return Err(Malformed::MissingRecords { found: index, count }),
                 None => RawRecord::read(rest, index)?,
@@ -92,8 +96,8 @@ impl<'a> Batch<'a> {
             if delta <= previous || last_offset_delta < delta {
                 return Err(Malformed::BadOffsetDelta { index, delta });
             }
-            beside();
-            (rest, previous) = (behind, delta);
+            on_record();
+            (rest, previous) = (after, delta);
         }
         match rest.len() {
             0 => Ok(()),
@@ -192,7 +196,7 @@ mod tests {
         bytes
     }
 
-    fn fault(bytes: &[u8]) -> Option<Malformed> {
+    fn parse_error(bytes: &[u8]) -> Option<Malformed> {
         Batch::first(bytes).err()
     }
 
@@ -200,9 +204,9 @@ mod tests {
     fn size_smaller_than_header_is_rejected_once_the_field_is_present() {
         for size in [i32::MIN, -1, 0, 14, 48] {
             let bytes = patched(8, size.to_be_bytes());
-            assert_eq!(fault(&bytes), Some(Malformed::BadSize(size)));
-            assert_eq!(fault(&bytes[..12]), Some(Malformed::BadSize(size)));
-            assert_eq!(fault(&bytes[..11]), None);
+            assert_eq!(parse_error(&bytes), Some(Malformed::BadSize(size)));
+            assert_eq!(parse_error(&bytes[..12]), Some(Malformed::BadSize(size)));
+            assert_eq!(parse_error(&bytes[..11]), None);
         }
     }
 
@@ -210,7 +214,7 @@ mod tests {
     fn zeros_are_an_error_and_not_a_torn_batch() {
         for len in 0..100 {
             let expected = (12 <= len).then_some(Malformed::BadSize(0));
-            assert_eq!(fault(&vec![0; len]), expected);
+            assert_eq!(parse_error(&vec![0; len]), expected);
         }
     }
 
@@ -225,9 +229,9 @@ mod tests {
     fn wrong_magic_is_rejected_once_the_field_is_present() {
         for magic in [0, 1, 3, -1] {
             let bytes = patched(16, i8::to_be_bytes(magic));
-            assert_eq!(fault(&bytes), Some(Malformed::BadMagic(magic)));
-            assert_eq!(fault(&bytes[..17]), Some(Malformed::BadMagic(magic)));
-            assert_eq!(fault(&bytes[..16]), None);
+            assert_eq!(parse_error(&bytes), Some(Malformed::BadMagic(magic)));
+            assert_eq!(parse_error(&bytes[..17]), Some(Malformed::BadMagic(magic)));
+            assert_eq!(parse_error(&bytes[..16]), None);
         }
     }
 
@@ -235,17 +239,17 @@ mod tests {
     fn negative_or_overflowing_offsets_are_rejected() {
         for base_offset in [-1, i64::MIN, i64::MAX, i64::MAX - 1] {
             let expected = Malformed::BadOffsets { base_offset, last_offset_delta: 1 };
-            assert_eq!(fault(&patched(0, base_offset.to_be_bytes())), Some(expected));
+            assert_eq!(parse_error(&patched(0, base_offset.to_be_bytes())), Some(expected));
         }
         let bytes = patched(0, (i64::MAX - 2).to_be_bytes());
         assert_eq!(Batch::first(&bytes).unwrap().unwrap().next_offset(), i64::MAX);
         let expected = Malformed::BadOffsets { base_offset: 42, last_offset_delta: -1 };
-        assert_eq!(fault(&patched(23, (-1_i32).to_be_bytes())), Some(expected));
+        assert_eq!(parse_error(&patched(23, (-1_i32).to_be_bytes())), Some(expected));
     }
 
     #[test]
     fn a_negative_record_count_is_an_error() {
-        assert_eq!(fault(&patched(57, (-2_i32).to_be_bytes())), Some(Malformed::BadRecordCount(-2)));
+        assert_eq!(parse_error(&patched(57, (-2_i32).to_be_bytes())), Some(Malformed::BadRecordCount(-2)));
     }
 
     fn check(bytes: &[u8]) -> Result<(), Malformed> {
@@ -313,6 +317,6 @@ mod tests {
     fn unknown_codec_is_reported_by_id() {
         let bytes = patched(22, [0x06]);
         let batch = Batch::first(&bytes).unwrap().unwrap();
-        assert_eq!(batch.records_area(&mut Inflater::default(), 100), Err(Malformed::BadCodec(6)));
+        assert_eq!(batch.records_area(&mut Decompressor::default(), 100), Err(Malformed::BadCodec(6)));
     }
 }

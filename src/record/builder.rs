@@ -8,7 +8,7 @@ use zerocopy::FromBytes;
 use super::batch::Batch;
 use super::compress;
 use super::crc::crc32c;
-use super::draft::Draft;
+use super::draft::PreEncodedRecord;
 use super::header::{
     ATTRIBUTES_OFFSET, Attributes, BatchHeader, Compression, HEADER_LEN, LOG_OVERHEAD, MAGIC, NO_LEADER_EPOCH,
 };
@@ -65,7 +65,7 @@ impl Default for BatchFields {
 
 impl BatchFields {
     /// Returns the header fields that compaction preserves when it removes records from `batch`.
-    pub(crate) fn kept_of(batch: Batch<'_>) -> Self {
+    pub(crate) fn preserved_from(batch: Batch<'_>) -> Self {
         let timestamp_type = batch.timestamp_type();
         BatchFields {
             base_offset: batch.base_offset(),
@@ -96,9 +96,9 @@ impl BatchFields {
 /// batch size, pushing does not allocate.
 pub(crate) struct BatchBuilder {
     /// Space for the header, followed by the uncompressed records.
-    plain: Vec<u8>,
+    uncompressed: Vec<u8>,
     /// Space for the header, followed by the compressed records. Filled by `finish`.
-    packed: Vec<u8>,
+    compressed: Vec<u8>,
     fields: BatchFields,
     count: i32,
     /// The base of the timestamp deltas, set by the first record.
@@ -125,8 +125,8 @@ impl BatchBuilder {
     /// Creates an empty builder with a producer's default header fields. It does not allocate until the first record.
     pub(crate) fn new() -> Self {
         BatchBuilder {
-            plain: Vec::new(),
-            packed: Vec::new(),
+            uncompressed: Vec::new(),
+            compressed: Vec::new(),
             fields: BatchFields::default(),
             count: 0,
             base_timestamp: NO_TIMESTAMP,
@@ -137,30 +137,30 @@ impl BatchBuilder {
 
     /// Reserves memory so that a batch can grow to `capacity` bytes without reallocating.
     pub(crate) fn reserve(&mut self, capacity: usize) {
-        self.plain.reserve_exact(BatchBuilder::reserved(capacity).saturating_sub(self.plain.len()));
+        self.uncompressed.reserve_exact(BatchBuilder::reserved(capacity).saturating_sub(self.uncompressed.len()));
     }
 
     /// Returns the number of bytes that [`reserve`](BatchBuilder::reserve) allocates for `capacity`.
     pub(crate) fn reserved(capacity: usize) -> usize {
-        capacity.saturating_add(Draft::ROOM)
+        capacity.saturating_add(PreEncodedRecord::SPARE_LEN)
     }
 
     /// Returns up to `len` bytes of the spare capacity that the next records will be written to.
     #[inline]
-    pub(crate) fn room(&mut self, len: usize) -> &mut [MaybeUninit<u8>] {
-        let room = self.plain.spare_capacity_mut();
-        let len = len.min(room.len());
-        room.get_mut(..len).unwrap_or_default()
+    pub(crate) fn spare_capacity(&mut self, len: usize) -> &mut [MaybeUninit<u8>] {
+        let spare_capacity = self.uncompressed.spare_capacity_mut();
+        let len = len.min(spare_capacity.len());
+        spare_capacity.get_mut(..len).unwrap_or_default()
     }
 
     /// Returns the capacity of the uncompressed buffer in bytes.
     pub(crate) fn capacity(&self) -> usize {
-        self.plain.capacity()
+        self.uncompressed.capacity()
     }
 
     /// Swaps the compression output buffer with the given one, so that many builders can share one buffer.
-    pub(crate) fn swap_packed(&mut self, packed: &mut Vec<u8>) {
-        std::mem::swap(&mut self.packed, packed);
+    pub(crate) fn swap_compression_buffer(&mut self, compressed: &mut Vec<u8>) {
+        std::mem::swap(&mut self.compressed, compressed);
     }
 
     /// Resets the builder to its initial state, but keeps its buffers.
@@ -170,8 +170,8 @@ impl BatchBuilder {
 
     /// Starts a new batch with the given header fields. Discards the current records, but keeps the buffers.
     pub(crate) fn begin(&mut self, fields: BatchFields) {
-        self.plain.clear();
-        self.packed.clear();
+        self.uncompressed.clear();
+        self.compressed.clear();
         self.fields = fields;
         self.count = 0;
         self.base_timestamp = NO_TIMESTAMP;
@@ -186,7 +186,7 @@ impl BatchBuilder {
 
     /// Returns the uncompressed size of the batch so far in bytes, including the header.
     pub(crate) fn len(&self) -> usize {
-        self.plain.len().max(HEADER_LEN)
+        self.uncompressed.len().max(HEADER_LEN)
     }
 
     /// Returns the number of records.
@@ -236,7 +236,7 @@ impl BatchBuilder {
     }
 
     /// Returns the size of a batch that contains only this record.
-    pub(crate) fn size_alone<'h>(
+    pub(crate) fn single_record_batch_size<'h>(
         timestamp: Timestamp,
         key: Option<&[u8]>,
         value: Option<&[u8]>,
@@ -246,7 +246,7 @@ impl BatchBuilder {
     }
 
     /// Returns an upper bound on the size of a batch that contains only this record, for any timestamp.
-    pub(crate) fn size_alone_max<'h>(
+    pub(crate) fn single_record_batch_size_max<'h>(
         key: Option<&[u8]>,
         value: Option<&[u8]>,
         headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>,
@@ -268,12 +268,12 @@ impl BatchBuilder {
         headers: &[(&str, Option<&[u8]>)],
     ) -> Option<usize> {
         if headers.is_empty()
-            && let Some(draft) = self.draft(timestamp, key, value)
+            && let Some(encoded) = self.pre_encode(timestamp, key, value)
         {
-            let fits = self.len() + draft.size() <= len_max;
+            let fits = self.len() + encoded.size() <= len_max;
             return fits.then(|| {
-                self.push_draft(&draft, key, value);
-                draft.size()
+                self.push_pre_encoded(&encoded, key, value);
+                encoded.size()
             });
         }
         self.push_measured_within(len_max, timestamp, key, value, headers)
@@ -299,30 +299,40 @@ impl BatchBuilder {
         Some(measured.size())
     }
 
-    /// Pre-encodes a record without headers for [`push_draft`](BatchBuilder::push_draft). The result is valid only
+    /// Pre-encodes a record without headers for [`push_pre_encoded`](BatchBuilder::push_pre_encoded). The result is valid only
     /// until the batch changes. Returns `None` for the rare records that need the slow path.
     #[inline]
-    pub(super) fn draft(&self, timestamp: Timestamp, key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Draft> {
-        Draft::new(timestamp, self.timestamp_delta(timestamp), self.next_delta(), key, value)
+    pub(super) fn pre_encode(
+        &self,
+        timestamp: Timestamp,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+    ) -> Option<PreEncodedRecord> {
+        PreEncodedRecord::new(timestamp, self.timestamp_delta(timestamp), self.next_delta(), key, value)
     }
 
     /// Appends a pre-encoded record with its key and value, and returns its offset delta.
     #[inline]
-    pub(super) fn push_draft(&mut self, draft: &Draft, key: Option<&[u8]>, value: Option<&[u8]>) -> i32 {
+    pub(super) fn push_pre_encoded(
+        &mut self,
+        encoded: &PreEncodedRecord,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+    ) -> i32 {
         debug_assert_eq!(
-            draft.offset_delta,
+            encoded.offset_delta,
             self.next_delta(),
             "the batch has changed since the record was pre-encoded"
         );
         if self.is_empty() {
-            self.base_timestamp = draft.timestamp.wrapping_sub(draft.timestamp_delta);
-            self.plain.resize(HEADER_LEN, 0);
+            self.base_timestamp = encoded.timestamp.wrapping_sub(encoded.timestamp_delta);
+            self.uncompressed.resize(HEADER_LEN, 0);
         }
-        draft.write(key, value, &mut self.plain);
+        encoded.write(key, value, &mut self.uncompressed);
         self.count += 1;
-        self.last_offset_delta = draft.offset_delta;
-        self.max_timestamp = self.max_timestamp.max(draft.timestamp);
-        draft.offset_delta
+        self.last_offset_delta = encoded.offset_delta;
+        self.max_timestamp = self.max_timestamp.max(encoded.timestamp);
+        encoded.offset_delta
     }
 
     /// Appends a record and returns its offset delta.
@@ -374,25 +384,25 @@ impl BatchBuilder {
     ///
     /// `TooLarge` if the batch does not fit its size field, `UnsupportedCompression` if this build has no such codec.
     pub(crate) fn finish(&mut self, compression: Compression, level: Option<i32>) -> Result<&mut [u8], Malformed> {
-        if self.plain.is_empty() {
-            self.plain.resize(HEADER_LEN, 0);
+        if self.uncompressed.is_empty() {
+            self.uncompressed.resize(HEADER_LEN, 0);
         }
         let compression = if self.is_empty() || self.fields.control { Compression::None } else { compression };
         // Check the size before compressing, because oversized lengths inside the records were clamped.
-        size_field(self.plain.len())?;
+        size_field(self.uncompressed.len())?;
         let mut header = self.header(compression);
         let batch = match compression {
-            Compression::None => &mut self.plain,
+            Compression::None => &mut self.uncompressed,
             compression => {
-                pack(&self.plain, compression, level, &mut self.packed)?;
-                &mut self.packed
+                compress_records(&self.uncompressed, compression, level, &mut self.compressed)?;
+                &mut self.compressed
             }
         };
         header.size = size_field(batch.len())?.into();
-        if let Some(place) = batch.first_chunk_mut() {
-            header.write(place);
+        if let Some(header_bytes) = batch.first_chunk_mut() {
+            header.write(header_bytes);
         }
-        seal(batch);
+        update_crc(batch);
         Ok(batch)
     }
 
@@ -424,7 +434,13 @@ impl BatchBuilder {
     }
 
     #[inline]
-    fn measure(&self, timestamp: Timestamp, key: Option<&[u8]>, value: Option<&[u8]>, headers_len: usize) -> Measured {
+    fn measure(
+        &self,
+        timestamp: Timestamp,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers_len: usize,
+    ) -> MeasuredRecord {
         self.measure_at(self.next_delta(), timestamp, key, value, headers_len)
     }
 
@@ -436,7 +452,7 @@ impl BatchBuilder {
         key: Option<&[u8]>,
         value: Option<&[u8]>,
         headers_len: usize,
-    ) -> Measured {
+    ) -> MeasuredRecord {
         let timestamp_delta = self.timestamp_delta(timestamp);
         let body = 1
             + varlong_size(timestamp_delta)
@@ -444,25 +460,25 @@ impl BatchBuilder {
             + bytes_size(key)
             + bytes_size(value)
             + headers_len;
-        Measured { timestamp_delta, offset_delta, body }
+        MeasuredRecord { timestamp_delta, offset_delta, body }
     }
 
     #[inline]
     fn put(
         &mut self,
-        measured: &Measured,
+        measured: &MeasuredRecord,
         timestamp: Timestamp,
         key: Option<&[u8]>,
         value: Option<&[u8]>,
         write_headers: impl FnOnce(&mut Vec<u8>),
     ) {
-        let Measured { timestamp_delta, offset_delta, body } = *measured;
+        let MeasuredRecord { timestamp_delta, offset_delta, body } = *measured;
         debug_assert!(self.last_offset_delta < offset_delta, "offsets increase within a batch");
         if self.is_empty() {
             self.base_timestamp = timestamp.wrapping_sub(timestamp_delta);
-            self.plain.resize(HEADER_LEN, 0);
+            self.uncompressed.resize(HEADER_LEN, 0);
         }
-        let out = &mut self.plain;
+        let out = &mut self.uncompressed;
         out.reserve(measured.size());
         write_varint(to_i32(body), out);
         out.push(0);
@@ -487,7 +503,7 @@ impl BatchBuilder {
 }
 
 /// Sets the base offset and leader epoch of a finished batch. The CRC does not cover them, so it stays valid.
-pub(crate) fn assign(batch: &mut [u8], base_offset: Offset, leader_epoch: i32) {
+pub(crate) fn assign_offsets(batch: &mut [u8], base_offset: Offset, leader_epoch: i32) {
     if let Some(header) = header_mut(batch) {
         header.base_offset = base_offset.into();
         header.leader_epoch = leader_epoch.into();
@@ -497,7 +513,7 @@ pub(crate) fn assign(batch: &mut [u8], base_offset: Offset, leader_epoch: i32) {
 /// Copies a finished batch into a mapped file, writing its size field last. Until then the bytes do not parse as a
 /// batch, even if the process is killed during the copy.
 #[inline]
-pub(crate) fn store(to: &mut [u8], batch: &[u8]) {
+pub(crate) fn copy_size_last(to: &mut [u8], batch: &[u8]) {
     const SIZE_AT: usize = size_of::<Offset>();
     let parts = to.split_at_mut_checked(LOG_OVERHEAD).zip(batch.split_at_checked(LOG_OVERHEAD));
     let Some(((head, rest), (batch_head, batch_rest))) = parts.filter(|((_, to), (_, from))| to.len() == from.len())
@@ -524,12 +540,12 @@ pub(crate) fn set_max_timestamp(batch: &mut [u8], timestamp_type: TimestampType,
     if attributes.timestamp_type() != timestamp_type || header.max_timestamp.get() != max_timestamp {
         header.attributes = attributes.with_timestamp_type(timestamp_type).bits().into();
         header.max_timestamp = max_timestamp.into();
-        seal(batch);
+        update_crc(batch);
     }
 }
 
 /// Computes the CRC of a batch and stores it in the header.
-pub(crate) fn seal(batch: &mut [u8]) {
+pub(crate) fn update_crc(batch: &mut [u8]) {
     let crc = crc32c(batch.get(ATTRIBUTES_OFFSET..).unwrap_or_default());
     if let Some(header) = header_mut(batch) {
         header.crc = crc.into();
@@ -545,10 +561,15 @@ fn header_mut(batch: &mut [u8]) -> Option<&mut BatchHeader> {
 /// Compresses the records of `batch` into the output buffer, after space for the header. Never inlined, so that the
 /// codecs' large stack frames are not set up for uncompressed batches too.
 #[inline(never)]
-fn pack(batch: &[u8], compression: Compression, level: Option<i32>, packed: &mut Vec<u8>) -> Result<(), Malformed> {
-    packed.clear();
-    packed.resize(HEADER_LEN, 0);
-    compress::deflate(compression, level, batch.get(HEADER_LEN..).unwrap_or_default(), packed)
+fn compress_records(
+    batch: &[u8],
+    compression: Compression,
+    level: Option<i32>,
+    compressed: &mut Vec<u8>,
+) -> Result<(), Malformed> {
+    compressed.clear();
+    compressed.resize(HEADER_LEN, 0);
+    compress::compress(compression, level, batch.get(HEADER_LEN..).unwrap_or_default(), compressed)
 }
 
 /// Returns the value of the size field for a batch of `len` bytes.
@@ -559,14 +580,14 @@ fn size_field(len: usize) -> Result<i32, Malformed> {
 }
 
 /// The deltas and encoded size of a record that is about to be written.
-struct Measured {
+struct MeasuredRecord {
     timestamp_delta: i64,
     offset_delta: i32,
     /// Size in bytes, excluding the length prefix.
     body: usize,
 }
 
-impl Measured {
+impl MeasuredRecord {
     /// Returns the size in bytes, including the length prefix.
     #[inline]
     fn size(&self) -> usize {
@@ -646,13 +667,14 @@ mod tests {
             let headers = headers.into_iter().take(count as usize % 3);
             let before = builder.len();
             let listed: Vec<_> = headers.clone().collect();
-            let mut twin = BatchBuilder::new();
-            twin.push(timestamp, Some(b"key"), Some(&value), headers.clone());
-            let alone = BatchBuilder::size_alone(timestamp, Some(b"key"), Some(&value), headers.clone());
-            assert_eq!(alone, twin.len());
+            let mut reference = BatchBuilder::new();
+            reference.push(timestamp, Some(b"key"), Some(&value), headers.clone());
+            let single_size =
+                BatchBuilder::single_record_batch_size(timestamp, Some(b"key"), Some(&value), headers.clone());
+            assert_eq!(single_size, reference.len());
             let mut push = |len_max| builder.push_within(len_max, timestamp, Some(b"key"), Some(&value), &listed);
-            assert_eq!(push(before + alone - HEADER_LEN - 1), None);
-            let size = push(before + alone).unwrap();
+            assert_eq!(push(before + single_size - HEADER_LEN - 1), None);
+            let size = push(before + single_size).unwrap();
             assert_eq!(builder.last_offset_delta(), count);
             assert_eq!(builder.len(), before + size);
         }
@@ -671,13 +693,13 @@ mod tests {
         builder.set_producer(1, 2, 3);
         builder.set_transactional(true);
         builder.push(5, None, Some(&[1; 1000]), no_headers());
-        let place = builder.finish(Compression::None, None).unwrap().as_ptr();
+        let address = builder.finish(Compression::None, None).unwrap().as_ptr();
         builder.clear();
         assert!(builder.is_empty());
         assert_eq!(builder.len(), HEADER_LEN);
         assert_eq!(builder.push(9, None, Some(&[1; 900]), no_headers()), 0);
         let bytes = builder.finish(Compression::None, None).unwrap();
-        assert_eq!(bytes.as_ptr(), place);
+        assert_eq!(bytes.as_ptr(), address);
         let batch = Batch::first(bytes).unwrap().unwrap();
         assert_eq!((batch.producer_id(), batch.base_timestamp(), batch.max_timestamp()), (None, 9, 9));
         assert!(!batch.is_transactional());
@@ -697,7 +719,7 @@ mod tests {
     #[test]
     fn assigning_offsets_keeps_crc_valid() {
         let mut bytes = golden::a();
-        assign(&mut bytes, 1 << 40, 9);
+        assign_offsets(&mut bytes, 1 << 40, 9);
         let batch = Batch::first(&bytes).unwrap().unwrap();
         assert_eq!((batch.base_offset(), batch.leader_epoch()), (1 << 40, 9));
         assert_eq!(batch.verify_crc(), Ok(()));

@@ -19,18 +19,18 @@ mod xerial;
 #[cfg(feature = "zstd")]
 mod zstandard;
 
-pub(super) use deflater::deflate;
+pub(super) use deflater::compress;
 
 /// A reusable buffer for decompressed bytes.
 #[derive(Default)]
-pub(crate) struct InflateBuffer {
+pub(crate) struct DecompressBuffer {
     /// Bytes after `len` are stale and will be overwritten. They are kept, because zeroing the buffer for every batch
     /// would cost as much as some codecs do.
     bytes: Vec<u8>,
     len: usize,
 }
 
-impl InflateBuffer {
+impl DecompressBuffer {
     /// Returns the decompressed bytes.
     pub(crate) fn as_slice(&self) -> &[u8] {
         self.bytes.get(..self.len).unwrap_or_default()
@@ -64,7 +64,7 @@ impl InflateBuffer {
     }
 
     /// Returns `wanted` bytes of writable space after the content, or `None` if the allocation fails.
-    pub(super) fn try_room(&mut self, wanted: usize) -> Option<&mut [u8]> {
+    pub(super) fn try_spare_mut(&mut self, wanted: usize) -> Option<&mut [u8]> {
         let end = self.len.checked_add(wanted)?;
         self.bytes.try_reserve(end.saturating_sub(self.bytes.len())).ok()?;
         if self.bytes.len() < end {
@@ -75,7 +75,7 @@ impl InflateBuffer {
 
     /// Returns `wanted` bytes of writable space after the content, growing the buffer if necessary.
     #[cfg(any(feature = "gzip", feature = "snappy", feature = "lz4", feature = "zstd"))]
-    fn room(&mut self, wanted: usize) -> &mut [u8] {
+    fn spare_mut(&mut self, wanted: usize) -> &mut [u8] {
         let end = self.len.saturating_add(wanted);
         if self.bytes.len() < end {
             resize_with_zeros(&mut self.bytes, end);
@@ -85,7 +85,7 @@ impl InflateBuffer {
 
     /// Returns how much writable space is available without growing the buffer.
     #[cfg(any(feature = "gzip", feature = "zstd"))]
-    fn room_left(&self) -> usize {
+    fn spare_len(&self) -> usize {
         self.bytes.len() - self.len
     }
 
@@ -97,16 +97,16 @@ impl InflateBuffer {
 
 /// Decompresses batches, reusing its output buffer and the codecs' state from batch to batch.
 #[derive(Default)]
-pub(crate) struct Inflater {
+pub(crate) struct Decompressor {
     /// The decompressed bytes.
-    pub(crate) out: InflateBuffer,
+    pub(crate) out: DecompressBuffer,
     #[cfg(feature = "gzip")]
     gzip: Option<Box<flate2::Decompress>>,
     #[cfg(feature = "zstd")]
     zstd: Option<zstd::zstd_safe::DCtx<'static>>,
 }
 
-impl Inflater {
+impl Decompressor {
     /// Decompresses `input` and appends at most `limit` bytes to the output. On error, the output is unchanged.
     ///
     /// # Errors
@@ -117,20 +117,20 @@ impl Inflater {
         not(any(feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd")),
         expect(unused_variables, reason = "this build has no codec")
     )]
-    pub(crate) fn inflate(&mut self, compression: Compression, input: &[u8], limit: usize) -> Result<(), Malformed> {
+    pub(crate) fn decompress(&mut self, compression: Compression, input: &[u8], limit: usize) -> Result<(), Malformed> {
         let before = self.out.len;
         let result = match compression {
             Compression::None => return Err(Malformed::BadCompression(compression)), // nothing to decompress
             // No codec produces zero bytes, but some decoders would accept that as an empty stream.
             _ if compression.is_supported() && input.is_empty() => Err(Malformed::BadCompression(compression)),
             #[cfg(feature = "gzip")]
-            Compression::Gzip => gzip::inflate(&mut self.gzip, input, &mut self.out, limit),
+            Compression::Gzip => gzip::decompress(&mut self.gzip, input, &mut self.out, limit),
             #[cfg(feature = "snappy")]
-            Compression::Snappy => xerial::inflate(input, &mut self.out, limit),
+            Compression::Snappy => xerial::decompress(input, &mut self.out, limit),
             #[cfg(feature = "lz4")]
-            Compression::Lz4 => lz4::inflate(input, &mut self.out, limit),
+            Compression::Lz4 => lz4::decompress(input, &mut self.out, limit),
             #[cfg(feature = "zstd")]
-            Compression::Zstd => zstandard::inflate(&mut self.zstd, input, &mut self.out, limit),
+            Compression::Zstd => zstandard::decompress(&mut self.zstd, input, &mut self.out, limit),
             #[cfg(not(all(feature = "gzip", feature = "snappy", feature = "lz4", feature = "zstd")))]
             other => Err(Malformed::UnsupportedCompression(other.id())),
         };
@@ -145,7 +145,7 @@ impl Inflater {
 ///
 /// # Errors
 ///
-/// The same as for [`Inflater::inflate`]. Corruption later in the stream is reported by the returned reader.
+/// The same as for [`Decompressor::decompress`]. Corruption later in the stream is reported by the returned reader.
 #[cfg_attr(
     not(any(feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd")),
     expect(unused_variables, reason = "this build has no codec")
@@ -158,8 +158,8 @@ pub(super) fn reader<'a>(compression: Compression, input: &'a [u8]) -> Result<Bo
         #[cfg(feature = "snappy")]
         Compression::Snappy => {
             // Snappy expands data at most 22-fold, so the input size bounds the output.
-            let mut out = InflateBuffer::default();
-            xerial::inflate(input, &mut out, usize::MAX)?;
+            let mut out = DecompressBuffer::default();
+            xerial::decompress(input, &mut out, usize::MAX)?;
             out.bytes.truncate(out.len);
             Ok(Box::new(std::io::Cursor::new(out.bytes)))
         }
@@ -177,18 +177,18 @@ pub(super) fn reader<'a>(compression: Compression, input: &'a [u8]) -> Result<Bo
 
 /// Decompresses `input` with a fresh decompressor and appends the result to `out`.
 #[cfg(test)]
-pub(super) fn inflate(
+pub(super) fn decompress(
     compression: Compression,
     input: &[u8],
     out: &mut Vec<u8>,
     limit: usize,
 ) -> Result<(), Malformed> {
-    let mut inflater = Inflater::default();
-    let result = inflater.inflate(compression, input, limit);
+    let mut decompressor = Decompressor::default();
+    let result = decompressor.decompress(compression, input, limit);
     if result.is_err() {
-        assert_eq!(inflater.out.len(), 0, "a failed decompression should leave no output");
+        assert_eq!(decompressor.out.len(), 0, "a failed decompression should leave no output");
     }
-    out.extend_from_slice(inflater.out.as_slice());
+    out.extend_from_slice(decompressor.out.as_slice());
     result
 }
 
@@ -198,15 +198,15 @@ mod tests {
 
     const CODECS: [Compression; 4] = [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
-    fn packed(compression: Compression, input: &[u8]) -> Vec<u8> {
+    fn compressed(compression: Compression, input: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
-        deflate(compression, None, input, &mut out).unwrap();
+        compress(compression, None, input, &mut out).unwrap();
         out
     }
 
-    fn unpacked(compression: Compression, input: &[u8]) -> Result<Vec<u8>, Malformed> {
+    fn decompressed(compression: Compression, input: &[u8]) -> Result<Vec<u8>, Malformed> {
         let mut out = Vec::new();
-        inflate(compression, input, &mut out, 1 << 20)?;
+        decompress(compression, input, &mut out, 1 << 20)?;
         Ok(out)
     }
 
@@ -229,7 +229,7 @@ mod tests {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             for len in [0, 1, 100, 32_767, 32_768, 32_769, 65_536, 65_537, 200_000] {
                 for text in [vec![b'a'; len], noise(len)] {
-                    assert_eq!(unpacked(compression, &packed(compression, &text)), Ok(text));
+                    assert_eq!(decompressed(compression, &compressed(compression, &text)), Ok(text));
                 }
             }
         }
@@ -240,8 +240,8 @@ mod tests {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             for level in [i32::MIN, -1, 0, 1, 9, 22, i32::MAX] {
                 let mut out = Vec::new();
-                deflate(compression, Some(level), b"text text text", &mut out).unwrap();
-                assert_eq!(unpacked(compression, &out).unwrap(), b"text text text");
+                compress(compression, Some(level), b"text text text", &mut out).unwrap();
+                assert_eq!(decompressed(compression, &out).unwrap(), b"text text text");
             }
         }
     }
@@ -250,38 +250,38 @@ mod tests {
     fn codec_missing_from_build_is_reported_as_unsupported() {
         for compression in CODECS.into_iter().filter(|codec| !codec.is_supported()) {
             let expected = Err(Malformed::UnsupportedCompression(compression.id()));
-            assert_eq!(inflate(compression, b"", &mut Vec::new(), 1), expected);
-            assert_eq!(deflate(compression, None, b"x", &mut Vec::new()), expected);
+            assert_eq!(decompress(compression, b"", &mut Vec::new(), 1), expected);
+            assert_eq!(compress(compression, None, b"x", &mut Vec::new()), expected);
         }
     }
 
     #[test]
     fn decompression_bomb_stops_at_the_limit() {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
-            let bomb = packed(compression, &vec![0; 4 << 20]);
-            let mut inflater = Inflater::default();
-            inflater.inflate(compression, &packed(compression, b"before"), 6).unwrap();
-            let result = inflater.inflate(compression, &bomb, 10_000);
+            let bomb = compressed(compression, &vec![0; 4 << 20]);
+            let mut decompressor = Decompressor::default();
+            decompressor.decompress(compression, &compressed(compression, b"before"), 6).unwrap();
+            let result = decompressor.decompress(compression, &bomb, 10_000);
             assert_eq!(result, Err(Malformed::TooLarge { limit: 10_000 }));
-            assert_eq!(inflater.out.as_slice(), b"before");
-            assert!(inflater.out.capacity() < 1 << 20, "{compression} took {} bytes", inflater.out.capacity());
-            let result = inflater.inflate(compression, &bomb, (4 << 20) - 1);
+            assert_eq!(decompressor.out.as_slice(), b"before");
+            assert!(decompressor.out.capacity() < 1 << 20, "{compression} took {} bytes", decompressor.out.capacity());
+            let result = decompressor.decompress(compression, &bomb, (4 << 20) - 1);
             assert_eq!(result, Err(Malformed::TooLarge { limit: (4 << 20) - 1 }));
-            assert_eq!(inflater.inflate(compression, &bomb, 4 << 20), Ok(()), "the limit itself is allowed");
-            assert_eq!(inflater.out.len(), 6 + (4 << 20));
+            assert_eq!(decompressor.decompress(compression, &bomb, 4 << 20), Ok(()), "the limit itself is allowed");
+            assert_eq!(decompressor.out.len(), 6 + (4 << 20));
         }
     }
 
     #[test]
     fn reused_decompressor_exposes_no_stale_output() {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
-            let mut inflater = Inflater::default();
+            let mut decompressor = Decompressor::default();
             for text in [noise(100_000), vec![b'a'; 50], noise(70_000), Vec::new(), vec![0; 90_000]] {
-                inflater.out.clear();
-                assert_eq!(inflater.inflate(compression, &packed(compression, &text), 1 << 20), Ok(()));
-                assert_eq!(inflater.out.as_slice(), text);
-                assert!(inflater.inflate(compression, b"not a stream of any of them", 1 << 20).is_err());
-                assert_eq!(inflater.out.as_slice(), text);
+                decompressor.out.clear();
+                assert_eq!(decompressor.decompress(compression, &compressed(compression, &text), 1 << 20), Ok(()));
+                assert_eq!(decompressor.out.as_slice(), text);
+                assert!(decompressor.decompress(compression, b"not a stream of any of them", 1 << 20).is_err());
+                assert_eq!(decompressor.out.as_slice(), text);
             }
         }
     }
@@ -289,12 +289,12 @@ mod tests {
     #[test]
     fn empty_or_truncated_streams_are_rejected() {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
-            assert_eq!(unpacked(compression, b""), bad(compression));
-            let whole = packed(compression, b"some text, some text");
+            assert_eq!(decompressed(compression, b""), bad(compression));
+            let whole = compressed(compression, b"some text, some text");
             for len in 0..whole.len() {
                 // The 16-byte xerial header alone is a valid stream without blocks.
                 if (compression, len) != (Compression::Snappy, 16) {
-                    assert_eq!(unpacked(compression, &whole[..len]), bad(compression), "{len} bytes");
+                    assert_eq!(decompressed(compression, &whole[..len]), bad(compression), "{len} bytes");
                 }
             }
         }
@@ -303,8 +303,8 @@ mod tests {
     #[test]
     fn gzip_and_zstd_accept_concatenated_streams() {
         for compression in [Compression::Gzip, Compression::Zstd].into_iter().filter(|codec| codec.is_supported()) {
-            let both = [packed(compression, b"one "), packed(compression, b"two")].concat();
-            assert_eq!(unpacked(compression, &both).unwrap(), b"one two");
+            let both = [compressed(compression, b"one "), compressed(compression, b"two")].concat();
+            assert_eq!(decompressed(compression, &both).unwrap(), b"one two");
         }
     }
 
@@ -320,7 +320,7 @@ mod tests {
 
         #[test]
         fn snappy_blocks_hold_32_kib() {
-            let stream = packed(Compression::Snappy, &noise(40_000));
+            let stream = compressed(Compression::Snappy, &noise(40_000));
             assert_eq!(stream[..16], HEADER[..]);
             let first = i32::from_be_bytes(*stream[16..].first_chunk().unwrap()) as usize;
             assert_eq!(snap::raw::decompress_len(&stream[20..20 + first]).unwrap(), 32_768);
@@ -329,24 +329,24 @@ mod tests {
 
         #[test]
         fn snappy_without_xerial_header_is_read_as_raw_block() {
-            assert_eq!(unpacked(Compression::Snappy, &raw(b"abc")).unwrap(), b"abc");
-            assert_eq!(unpacked(Compression::Snappy, &raw(&[b'x'; 5000])).unwrap(), [b'x'; 5000]);
-            assert_eq!(unpacked(Compression::Snappy, &HEADER[..15]), bad(Compression::Snappy));
+            assert_eq!(decompressed(Compression::Snappy, &raw(b"abc")).unwrap(), b"abc");
+            assert_eq!(decompressed(Compression::Snappy, &raw(&[b'x'; 5000])).unwrap(), [b'x'; 5000]);
+            assert_eq!(decompressed(Compression::Snappy, &HEADER[..15]), bad(Compression::Snappy));
         }
 
         #[test]
         fn snappy_accepts_concatenated_streams() {
-            let both = [packed(Compression::Snappy, b"one "), packed(Compression::Snappy, b"two")].concat();
-            assert_eq!(unpacked(Compression::Snappy, &both).unwrap(), b"one two");
+            let both = [compressed(Compression::Snappy, b"one "), compressed(Compression::Snappy, b"two")].concat();
+            assert_eq!(decompressed(Compression::Snappy, &both).unwrap(), b"one two");
             let cut = &both[..both.len() - raw(b"two").len() - 4 - 1];
-            assert_eq!(unpacked(Compression::Snappy, cut), bad(Compression::Snappy));
+            assert_eq!(decompressed(Compression::Snappy, cut), bad(Compression::Snappy));
         }
 
         #[test]
         fn invalid_snappy_block_lengths_are_rejected() {
             for len in [-1, i32::MIN, 512 * 1024 * 1024 + 1, 100] {
                 let stream = [&HEADER[..], &i32::to_be_bytes(len), &raw(b"abc")].concat();
-                assert_eq!(unpacked(Compression::Snappy, &stream), bad(Compression::Snappy), "{len}");
+                assert_eq!(decompressed(Compression::Snappy, &stream), bad(Compression::Snappy), "{len}");
             }
         }
 
@@ -355,7 +355,7 @@ mod tests {
             // This block declares 2^32 - 1 bytes, but contains a one-byte literal.
             let block = [0xff, 0xff, 0xff, 0xff, 0x0f, 0x00, b'a'];
             let mut out = Vec::new();
-            let result = inflate(Compression::Snappy, &block, &mut out, usize::MAX);
+            let result = decompress(Compression::Snappy, &block, &mut out, usize::MAX);
             assert_eq!((result, out.capacity()), (Err(Malformed::BadCompression(Compression::Snappy)), 0));
         }
     }
@@ -376,7 +376,7 @@ mod tests {
         #[test]
         fn lz4_frame_header_matches_kafka_clients() {
             for text in [&b"x"[..], &noise(100_000)] {
-                let stream = packed(Compression::Lz4, text);
+                let stream = compressed(Compression::Lz4, text);
                 assert_eq!(stream[..7], [0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82]);
                 assert_eq!(stream[stream.len() - 4..], [0; 4]);
             }
@@ -391,28 +391,28 @@ mod tests {
                 .block_checksums(true)
                 .content_checksum(true)
                 .content_size(Some(300_000));
-            assert_eq!(unpacked(Compression::Lz4, &frame(info, &text)), Ok(text));
+            assert_eq!(decompressed(Compression::Lz4, &frame(info, &text)), Ok(text));
         }
 
         #[test]
         fn bytes_after_first_lz4_frame_are_ignored() {
-            let stream = [packed(Compression::Lz4, b"one"), packed(Compression::Lz4, b"two")].concat();
-            assert_eq!(unpacked(Compression::Lz4, &stream).unwrap(), b"one");
+            let stream = [compressed(Compression::Lz4, b"one"), compressed(Compression::Lz4, b"two")].concat();
+            assert_eq!(decompressed(Compression::Lz4, &stream).unwrap(), b"one");
         }
 
         #[test]
         fn linked_lz4_blocks_are_rejected() {
             let info = FrameInfo::new().block_mode(BlockMode::Linked).block_size(BlockSize::Max64KB);
-            assert_eq!(unpacked(Compression::Lz4, &frame(info, &noise(70_000))), bad(Compression::Lz4));
+            assert_eq!(decompressed(Compression::Lz4, &frame(info, &noise(70_000))), bad(Compression::Lz4));
         }
 
         #[test]
         fn any_flipped_bit_in_lz4_header_is_rejected() {
-            let stream = packed(Compression::Lz4, b"some text");
+            let stream = compressed(Compression::Lz4, b"some text");
             for bit in 0..7 * 8 {
                 let mut damaged = stream.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(unpacked(Compression::Lz4, &damaged), bad(Compression::Lz4), "bit {bit}");
+                assert_eq!(decompressed(Compression::Lz4, &damaged), bad(Compression::Lz4), "bit {bit}");
             }
         }
     }
@@ -420,22 +420,26 @@ mod tests {
     #[cfg(feature = "gzip")]
     #[test]
     fn optional_gzip_header_fields_are_parsed_and_checksummed() {
-        let plain = packed(Compression::Gzip, b"text");
+        let plain = compressed(Compression::Gzip, b"text");
         let body = &plain[10..];
         // The flags select a header CRC, an extra field, a file name and a comment.
         let mut header = b"\x1f\x8b\x08\x1e\0\0\0\0\0\x03\x02\0xxname\0comment\0".to_vec();
         header.extend((crc32fast::hash(&header) as u16).to_le_bytes());
         let stream = [&header, body].concat();
-        assert_eq!(unpacked(Compression::Gzip, &stream).unwrap(), b"text");
-        for at in 0..header.len() {
+        assert_eq!(decompressed(Compression::Gzip, &stream).unwrap(), b"text");
+        for position in 0..header.len() {
             let mut damaged = stream.clone();
-            damaged[at] ^= 0x80;
-            assert_eq!(unpacked(Compression::Gzip, &damaged), bad(Compression::Gzip), "byte {at}");
+            damaged[position] ^= 0x80;
+            assert_eq!(decompressed(Compression::Gzip, &damaged), bad(Compression::Gzip), "byte {position}");
         }
-        for at in plain.len() - 8..plain.len() {
+        for position in plain.len() - 8..plain.len() {
             let mut damaged = plain.clone();
-            damaged[at] ^= 1;
-            assert_eq!(unpacked(Compression::Gzip, &damaged), bad(Compression::Gzip), "byte {at} of the trailer");
+            damaged[position] ^= 1;
+            assert_eq!(
+                decompressed(Compression::Gzip, &damaged),
+                bad(Compression::Gzip),
+                "byte {position} of the trailer"
+            );
         }
     }
 
@@ -448,27 +452,27 @@ mod tests {
         /// A final raw block that holds one byte.
         const BLOCK: [u8; 4] = [0x09, 0, 0, b'a'];
 
-        fn inflated(stream: &[u8]) -> (Result<(), Malformed>, usize) {
-            let mut inflater = Inflater::default();
-            (inflater.inflate(Compression::Zstd, stream, usize::MAX), inflater.out.capacity())
+        fn decompress_zstd(stream: &[u8]) -> (Result<(), Malformed>, usize) {
+            let mut decompressor = Decompressor::default();
+            (decompressor.decompress(Compression::Zstd, stream, usize::MAX), decompressor.out.capacity())
         }
 
         #[test]
         fn declared_zstd_content_size_is_not_allocated() {
             for size in [2, 1 << 40, u64::MAX >> 1] {
                 let stream = [&MAGIC[..], &[0xe0], &size.to_le_bytes(), &BLOCK].concat();
-                let (result, capacity) = inflated(&stream);
+                let (result, capacity) = decompress_zstd(&stream);
                 assert_eq!(result, Err(Malformed::BadCompression(Compression::Zstd)), "{size} bytes");
                 assert!(capacity <= 64, "{capacity}");
             }
-            assert_eq!(inflated(&[&MAGIC[..], &[0xe0], &1_u64.to_le_bytes(), &BLOCK].concat()).0, Ok(()));
+            assert_eq!(decompress_zstd(&[&MAGIC[..], &[0xe0], &1_u64.to_le_bytes(), &BLOCK].concat()).0, Ok(()));
         }
 
         #[test]
         fn declared_zstd_window_is_not_allocated() {
             for exponent in [0, 17, 21, 31] {
                 let stream = [&MAGIC[..], &[0x00, exponent << 3], &BLOCK].concat();
-                let (result, capacity) = inflated(&stream);
+                let (result, capacity) = decompress_zstd(&stream);
                 let bad = Err(Malformed::BadCompression(Compression::Zstd));
                 assert_eq!(result, if exponent == 31 { bad } else { Ok(()) }, "2^{} bytes", 10 + exponent);
                 assert!(capacity <= 64, "{capacity}");
@@ -478,8 +482,8 @@ mod tests {
         #[test]
         fn skippable_zstd_frames_are_skipped() {
             let skipped = [&0x184d_2a53_u32.to_le_bytes()[..], &3_u32.to_le_bytes(), b"xyz"].concat();
-            let stream = [&skipped[..], &packed(Compression::Zstd, b"text"), &skipped].concat();
-            assert_eq!(unpacked(Compression::Zstd, &stream).unwrap(), b"text");
+            let stream = [&skipped[..], &compressed(Compression::Zstd, b"text"), &skipped].concat();
+            assert_eq!(decompressed(Compression::Zstd, &stream).unwrap(), b"text");
         }
     }
 }

@@ -26,7 +26,7 @@ mod streams {
     };
 
     /// Input lengths from which the library is faster: with 512-bit vectors, and without them.
-    const LONG: [usize; 2] = [257, 32 << 10];
+    const LIBRARY_THRESHOLDS: [usize; 2] = [257, 32 << 10];
 
     /// Eight bytes, the input size of one CRC instruction.
     type Word = [u8; 8];
@@ -38,43 +38,43 @@ mod streams {
             return None;
         }
         let has_long_vectors = || is_x86_feature_detected!("avx512vl") && is_x86_feature_detected!("vpclmulqdq");
-        if LONG[0] <= bytes.len() && (LONG[1] <= bytes.len() || has_long_vectors()) {
+        if LIBRARY_THRESHOLDS[0] <= bytes.len() && (LIBRARY_THRESHOLDS[1] <= bytes.len() || has_long_vectors()) {
             return None;
         }
         // SAFETY: the function only requires the `sse4.2` and `pclmulqdq` CPU features, which were detected above.
         #[expect(unsafe_code, reason = "twice as fast as the library for batches of a few records")]
-        Some(unsafe { by_parts(bytes) })
+        Some(unsafe { interleaved_crc(bytes) })
     }
 
     #[target_feature(enable = "sse4.2,pclmulqdq")]
-    fn by_parts(bytes: &[u8]) -> u32 {
+    fn interleaved_crc(bytes: &[u8]) -> u32 {
         let (mut words, mut rest) = bytes.as_chunks();
         let mut crc = u64::from(u32::MAX);
         while let Some(next) = match words.len() {
             0..25 => None,
-            25..49 => three_parts::<8>(crc, words),
-            49..127 => three_parts::<16>(crc, words),
-            127.. => three_parts::<42>(crc, words),
+            25..49 => three_streams::<8>(crc, words),
+            49..127 => three_streams::<16>(crc, words),
+            127.. => three_streams::<42>(crc, words),
         } {
             (crc, words) = next;
         }
         let next = match words.len() {
-            10..13 => three_parts::<3>(crc, words),
-            13..16 => three_parts::<4>(crc, words),
-            16..19 => three_parts::<5>(crc, words),
-            19.. => three_parts::<6>(crc, words),
+            10..13 => three_streams::<3>(crc, words),
+            13..16 => three_streams::<4>(crc, words),
+            16..19 => three_streams::<5>(crc, words),
+            19.. => three_streams::<6>(crc, words),
             _ => None,
         };
         (crc, words) = next.unwrap_or((crc, words));
-        while let Some((word, behind)) = words.split_first() {
-            (crc, words) = (_mm_crc32_u64(crc, u64::from_le_bytes(*word)), behind);
+        while let Some((word, after)) = words.split_first() {
+            (crc, words) = (_mm_crc32_u64(crc, u64::from_le_bytes(*word)), after);
         }
         let mut crc = crc as u32;
-        if let Some((four, behind)) = rest.split_first_chunk() {
-            (crc, rest) = (_mm_crc32_u32(crc, u32::from_le_bytes(*four)), behind);
+        if let Some((four, after)) = rest.split_first_chunk() {
+            (crc, rest) = (_mm_crc32_u32(crc, u32::from_le_bytes(*four)), after);
         }
-        if let Some((two, behind)) = rest.split_first_chunk() {
-            (crc, rest) = (_mm_crc32_u16(crc, u16::from_le_bytes(*two)), behind);
+        if let Some((two, after)) = rest.split_first_chunk() {
+            (crc, rest) = (_mm_crc32_u16(crc, u16::from_le_bytes(*two)), after);
         }
         if let [one] = rest {
             crc = _mm_crc32_u8(crc, *one);
@@ -86,7 +86,7 @@ mod streams {
     /// remaining words.
     #[inline]
     #[target_feature(enable = "sse4.2,pclmulqdq")]
-    fn three_parts<const LEN: usize>(crc: u64, words: &[Word]) -> Option<(u64, &[Word])> {
+    fn three_streams<const LEN: usize>(crc: u64, words: &[Word]) -> Option<(u64, &[Word])> {
         let (first, words) = words.split_first_chunk::<LEN>()?;
         let (second, words) = words.split_first_chunk::<LEN>()?;
         let (third, words) = words.split_first_chunk::<LEN>()?;
@@ -100,8 +100,8 @@ mod streams {
         let times = |crc: u64, power: u32| {
             _mm_clmulepi64_si128(_mm_cvtsi64_si128(crc as i64), _mm_cvtsi32_si128(power as i32), 0)
         };
-        let first = times(crcs[0], const { over_zeros(2 * LEN + 1) });
-        let second = times(crcs[1], const { over_zeros(LEN + 1) });
+        let first = times(crcs[0], const { shift_factor(2 * LEN + 1) });
+        let second = times(crcs[1], const { shift_factor(LEN + 1) });
         // The carry-less products have 64 bits. XOR them into the last word, so that its CRC step reduces them.
         let before = _mm_cvtsi128_si64(_mm_xor_si128(first, second)) as u64;
         Some((_mm_crc32_u64(crcs[2], u64::from_le_bytes(*last) ^ before), words))
@@ -109,7 +109,7 @@ mod streams {
 
     /// Returns the factor that advances a CRC over `words` zero words: x^(64 * words - 33) modulo the polynomial, in
     /// bit-reflected form.
-    const fn over_zeros(words: usize) -> u32 {
+    const fn shift_factor(words: usize) -> u32 {
         const POLYNOMIAL: u32 = 0x82f6_3b78;
         let (mut power, mut left) = (1 << 31, 64 * words - 33);
         while 0 < left {

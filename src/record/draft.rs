@@ -8,23 +8,23 @@ use crate::types::Timestamp;
 /// The record's size depends on the lengths of these fields, and decides whether it fits. Encoding them first avoids
 /// measuring them twice. The encoding is valid only until the batch changes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Draft {
+pub(super) struct PreEncodedRecord {
     pub(super) timestamp: Timestamp,
     pub(super) timestamp_delta: i64,
     pub(super) offset_delta: i32,
     /// Encoded size of the record in bytes.
     size: usize,
     /// Length, attributes and timestamp delta: at most 3, 1 and 2 bytes.
-    head: Short,
+    head: PackedBytes,
     /// Offset delta and key length: at most 3 and 2 bytes.
-    middle: Short,
+    middle: PackedBytes,
     /// Value length: at most 3 bytes.
-    value_len: Short,
+    value_len: PackedBytes,
 }
 
-impl Draft {
+impl PreEncodedRecord {
     /// Bytes of spare capacity that writing needs after the end of the record.
-    pub(super) const ROOM: usize = Short::ROOM;
+    pub(super) const SPARE_LEN: usize = PackedBytes::SPARE_LEN;
 
     /// Encodes the fields, or returns `None` if one needs more bytes than the fast path allows, as with a key of 8 KiB
     /// or more or a value of nearly 1 MiB.
@@ -36,16 +36,24 @@ impl Draft {
         key: Option<&[u8]>,
         value: Option<&[u8]>,
     ) -> Option<Self> {
-        let when = Short::two(u32::try_from(zigzag_64(timestamp_delta)).ok()?)?;
-        let offset = Short::three(zigzag_32(offset_delta))?;
-        let key_len = key.map_or(Some(Short::NULL), |key| Short::two(doubled(key)?))?;
-        let value_len = value.map_or(Some(Short::NULL), |value| Short::three(doubled(value)?))?;
-        let numbers = when.len() + offset.len() + key_len.len() + value_len.len();
+        let timestamp_bytes = PackedBytes::varint_2(u32::try_from(zigzag_64(timestamp_delta)).ok()?)?;
+        let offset = PackedBytes::varint_3(zigzag_32(offset_delta))?;
+        let key_len = key.map_or(Some(PackedBytes::NULL), |key| PackedBytes::varint_2(zigzag_len(key)?))?;
+        let value_len = value.map_or(Some(PackedBytes::NULL), |value| PackedBytes::varint_3(zigzag_len(value)?))?;
+        let numbers = timestamp_bytes.len() + offset.len() + key_len.len() + value_len.len();
         let body = 2 + numbers + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len); // 2: attributes, header count
-        let len = Short::three(2 * u32::try_from(body).ok()?)?;
-        let head = len.then(Short::ZERO).then(when);
-        let middle = offset.then(key_len);
-        Some(Draft { timestamp, timestamp_delta, offset_delta, size: body + len.len(), head, middle, value_len })
+        let len = PackedBytes::varint_3(2 * u32::try_from(body).ok()?)?;
+        let head = len.concat(PackedBytes::ZERO).concat(timestamp_bytes);
+        let middle = offset.concat(key_len);
+        Some(PreEncodedRecord {
+            timestamp,
+            timestamp_delta,
+            offset_delta,
+            size: body + len.len(),
+            head,
+            middle,
+            value_len,
+        })
     }
 
     /// Returns the number of bytes that the record adds to the batch.
@@ -56,10 +64,10 @@ impl Draft {
     /// Appends the record, with the given key and value, to `out`.
     #[inline(always)]
     pub(super) fn write(&self, key: Option<&[u8]>, value: Option<&[u8]>, out: &mut Vec<u8>) {
-        out.reserve(self.size + Short::ROOM);
+        out.reserve(self.size + PackedBytes::SPARE_LEN);
         self.head.write(out);
         match key {
-            None => self.middle.then(self.value_len).write(out),
+            None => self.middle.concat(self.value_len).write(out),
             Some(key) => {
                 self.middle.write(out);
                 out.extend_from_slice(key);
@@ -73,52 +81,54 @@ impl Draft {
 
 /// Returns the zig-zag encoding of the slice's length, which is twice the length.
 #[inline(always)]
-fn doubled(bytes: &[u8]) -> Option<u32> {
+fn zigzag_len(bytes: &[u8]) -> Option<u32> {
     u32::try_from(bytes.len()).ok()?.checked_mul(2)
 }
 
 /// Up to eight encoded bytes, packed into a word so that one store appends them regardless of their count.
 #[derive(Clone, Copy, Debug)]
-struct Short {
+struct PackedBytes {
     /// The bytes, with the first one in the least significant position.
     word: u64,
     bits: u32,
 }
 
-impl Short {
-    const ZERO: Short = Short { word: 0, bits: 8 };
+impl PackedBytes {
+    const ZERO: PackedBytes = PackedBytes { word: 0, bits: 8 };
     /// The varint -1, which is the length of a null key or value.
-    const NULL: Short = Short { word: 1, bits: 8 };
+    const NULL: PackedBytes = PackedBytes { word: 1, bits: 8 };
     /// Bytes of spare capacity that the store needs.
-    const ROOM: usize = 8;
+    const SPARE_LEN: usize = 8;
 
     /// Encodes a varint of one or two bytes.
     #[inline(always)]
-    fn two(number: u32) -> Option<Self> {
+    fn varint_2(number: u32) -> Option<Self> {
         match number {
-            0..0x80 => Some(Short { word: u64::from(number), bits: 8 }),
-            0x80..0x4000 => Some(Short { word: u64::from(number & 0x7f | 0x80 | number << 1 & 0x7f00), bits: 16 }),
+            0..0x80 => Some(PackedBytes { word: u64::from(number), bits: 8 }),
+            0x80..0x4000 => {
+                Some(PackedBytes { word: u64::from(number & 0x7f | 0x80 | number << 1 & 0x7f00), bits: 16 })
+            }
             _ => None,
         }
     }
 
     /// Encodes a varint of one to three bytes.
     #[inline(always)]
-    fn three(number: u32) -> Option<Self> {
+    fn varint_3(number: u32) -> Option<Self> {
         match number {
             0x4000..0x20_0000 => {
                 let groups = number & 0x7f | number << 1 & 0x7f00 | number << 2 & 0x7f_0000;
-                Some(Short { word: u64::from(groups | 0x8080), bits: 24 })
+                Some(PackedBytes { word: u64::from(groups | 0x8080), bits: 24 })
             }
-            _ => Short::two(number),
+            _ => PackedBytes::varint_2(number),
         }
     }
 
     /// Concatenates `self` and `next`, which together must have at most eight bytes.
     #[inline(always)]
-    fn then(self, next: Short) -> Self {
+    fn concat(self, next: PackedBytes) -> Self {
         debug_assert!(self.bits + next.bits <= u64::BITS && self.bits < u64::BITS);
-        Short { word: self.word | next.word << self.bits, bits: self.bits + next.bits }
+        PackedBytes { word: self.word | next.word << self.bits, bits: self.bits + next.bits }
     }
 
     #[inline(always)]
@@ -140,18 +150,18 @@ mod tests {
 
     /// Pushes the record at offset delta `count` through both the fast and the slow path, and compares the batches.
     /// Returns whether the fast path applied.
-    fn same(count: i32, timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> bool {
+    fn paths_agree(count: i32, timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> bool {
         let (mut one, mut other) = (BatchBuilder::new(), BatchBuilder::new());
         for builder in [&mut one, &mut other] {
             if count > 0 {
                 builder.push_at(count - 1, 1000, None, None, std::iter::empty());
             }
         }
-        let Some(draft) = one.draft(timestamp, key, value) else { return false };
+        let Some(encoded) = one.pre_encode(timestamp, key, value) else { return false };
         let before = one.len();
-        assert_eq!(draft.size(), other.record_size(timestamp, key, value, std::iter::empty()));
-        let delta = one.push_draft(&draft, key, value);
-        assert_eq!(one.len() - before, draft.size());
+        assert_eq!(encoded.size(), other.record_size(timestamp, key, value, std::iter::empty()));
+        let delta = one.push_pre_encoded(&encoded, key, value);
+        assert_eq!(one.len() - before, encoded.size());
         assert_eq!(delta, other.push(timestamp, key, value, std::iter::empty()));
         let [one, other] = [&mut one, &mut other].map(|builder| builder.finish(Default::default(), None).unwrap());
         assert!(one == other, "{count} {timestamp} {:?} {:?}", key.map(<[u8]>::len), value.map(<[u8]>::len));
@@ -168,7 +178,7 @@ mod tests {
         for count in [0, 1, 63, 64, 65, 8191, 8192, 8193, 1_048_575] {
             for timestamp in [1000, 1001, 999, 1063, 1064, 936, 935, 9191, -7192] {
                 for (key, value) in keys.iter().flat_map(|key| values.iter().map(move |value| (*key, *value))) {
-                    assert!(same(count, timestamp, of(key), of(value)), "{count} {timestamp} {key:?} {value:?}");
+                    assert!(paths_agree(count, timestamp, of(key), of(value)), "{count} {timestamp} {key:?} {value:?}");
                 }
             }
         }
@@ -177,11 +187,22 @@ mod tests {
     #[test]
     fn fast_path_declines_fields_that_need_more_bytes() {
         let bytes = vec![7; 1 << 20];
-        assert!(same(1, 9191, None, None) && !same(1, 9192, None, None) && !same(1, i64::MAX, None, None));
-        assert!(same(1, -7192, None, None) && !same(1, -7193, None, None) && !same(1, i64::MIN, None, None));
-        assert!(same(1_048_575, 1000, None, None) && !same(1_048_576, 1000, None, None));
-        assert!(same(1, 1000, Some(&bytes[..8191]), None) && !same(1, 1000, Some(&bytes[..8192]), None));
-        assert!(same(1, 1000, None, Some(&bytes[..1_048_567])) && !same(1, 1000, None, Some(&bytes[..1_048_568])));
-        assert!(!same(1, 1000, None, Some(&bytes)));
+        assert!(
+            paths_agree(1, 9191, None, None)
+                && !paths_agree(1, 9192, None, None)
+                && !paths_agree(1, i64::MAX, None, None)
+        );
+        assert!(
+            paths_agree(1, -7192, None, None)
+                && !paths_agree(1, -7193, None, None)
+                && !paths_agree(1, i64::MIN, None, None)
+        );
+        assert!(paths_agree(1_048_575, 1000, None, None) && !paths_agree(1_048_576, 1000, None, None));
+        assert!(paths_agree(1, 1000, Some(&bytes[..8191]), None) && !paths_agree(1, 1000, Some(&bytes[..8192]), None));
+        assert!(
+            paths_agree(1, 1000, None, Some(&bytes[..1_048_567]))
+                && !paths_agree(1, 1000, None, Some(&bytes[..1_048_568]))
+        );
+        assert!(!paths_agree(1, 1000, None, Some(&bytes)));
     }
 }

@@ -4,78 +4,78 @@ use std::ops::ControlFlow;
 
 use super::batch::Batch;
 use super::builder::{BatchBuilder, BatchFields};
-use super::compress::Inflater;
+use super::compress::Decompressor;
 use super::header::Compression;
 use super::malformed::Malformed;
 use super::record::Record;
-use super::stream::Inflated;
+use super::stream::DecompressMode;
 use crate::types::Timestamp;
 
 /// The options that control how a filtered batch's header is treated.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Thinning {
+pub(crate) struct FilterOptions {
     /// If set, the header is retained even if no record is, with this maximum timestamp.
     pub(crate) keeps_header: Option<Timestamp>,
     /// The delete horizon to set if the batch retains tombstones and has no horizon yet. `None` if it is not known.
     pub(crate) horizon: Option<Timestamp>,
     /// Whether the batch is a transaction marker that is no longer needed, and so gets a delete horizon like a
     /// tombstone.
-    pub(crate) is_marker_of_nothing: bool,
+    pub(crate) is_obsolete_marker: bool,
 }
 
 /// The result of filtering a batch.
 #[derive(Debug)]
-pub(crate) enum Thinned<'a> {
+pub(crate) enum FilteredBatch<'a> {
     /// The batch is retained unchanged.
-    Whole,
+    Unchanged,
     /// The batch is replaced by this rewritten one.
-    Part(Batch<'a>),
-    Nothing,
+    Rewritten(Batch<'a>),
+    Dropped,
 }
 
 /// Removes records from batches, reusing its buffers from batch to batch.
 #[derive(Default)]
-pub(crate) struct Thinner {
-    inflater: Inflater,
+pub(crate) struct BatchFilter {
+    decompressor: Decompressor,
     builder: BatchBuilder,
     /// Whether each record of the current batch is retained.
     kept: Vec<bool>,
 }
 
-impl Thinner {
+impl BatchFilter {
     /// Filters `batch`, whose CRC must be valid, retaining the records for which `keep` returns true. Offsets, sequence
     /// numbers and timestamps are preserved.
     ///
     /// # Errors
     ///
     /// Fails if the batch's records are malformed.
-    pub(crate) fn thin(
+    pub(crate) fn filter(
         &mut self,
         batch: &Batch<'_>,
-        thinning: Thinning,
+        options: FilterOptions,
         mut keep: impl FnMut(&Record<'_>) -> bool,
-    ) -> Result<Thinned<'_>, Malformed> {
-        let Thinner { inflater, builder, kept } = self;
+    ) -> Result<FilteredBatch<'_>, Malformed> {
+        let BatchFilter { decompressor, builder, kept } = self;
         kept.clear();
         let mut has_tombstone = false;
-        let inflated = if batch.record_count() == 0 { Inflated::AtOnce } else { batch.inflate(inflater)? };
-        batch.for_each_inflated(inflated, inflater, |record| {
-            let stays = keep(record);
-            has_tombstone |= stays && record.value().is_none();
-            kept.push(stays);
+        let mode = if batch.record_count() == 0 { DecompressMode::Buffered } else { batch.decompress(decompressor)? };
+        batch.for_each_decompressed(mode, decompressor, |record| {
+            let is_retained = keep(record);
+            has_tombstone |= is_retained && record.value().is_none();
+            kept.push(is_retained);
             ControlFlow::<()>::Continue(())
         })?;
-        let is_whole = kept.iter().all(|stays| *stays);
-        let has_records = kept.iter().any(|stays| *stays);
-        let max_timestamp = if has_records { Some(batch.max_timestamp()) } else { thinning.keeps_header };
-        let Some(max_timestamp) = max_timestamp else { return Ok(Thinned::Nothing) };
+        let retains_all = kept.iter().all(|is_retained| *is_retained);
+        let has_records = kept.iter().any(|is_retained| *is_retained);
+        let max_timestamp = if has_records { Some(batch.max_timestamp()) } else { options.keeps_header };
+        let Some(max_timestamp) = max_timestamp else { return Ok(FilteredBatch::Dropped) };
         let needs_horizon =
-            has_records && batch.delete_horizon().is_none() && (has_tombstone || thinning.is_marker_of_nothing);
-        let new_horizon = thinning.horizon.filter(|_| needs_horizon);
-        if is_whole && new_horizon.is_none() && max_timestamp == batch.max_timestamp() {
-            return Ok(Thinned::Whole);
+            has_records && batch.delete_horizon().is_none() && (has_tombstone || options.is_obsolete_marker);
+        let new_horizon = options.horizon.filter(|_| needs_horizon);
+        if retains_all && new_horizon.is_none() && max_timestamp == batch.max_timestamp() {
+            return Ok(FilteredBatch::Unchanged);
         }
-        let mut fields = BatchFields::kept_of(*batch);
+        let mut fields = BatchFields::preserved_from(*batch);
         if new_horizon.is_some() {
             fields.delete_horizon = new_horizon;
         }
@@ -85,7 +85,7 @@ impl Thinner {
         builder.begin(fields);
         if has_records {
             let mut kept = kept.iter();
-            batch.for_each_inflated(inflated, inflater, |record| {
+            batch.for_each_decompressed(mode, decompressor, |record| {
                 if kept.next() == Some(&true) {
                     // An offset delta within a batch always fits into an `i32`.
                     let delta = i32::try_from(record.offset() - batch.base_offset()).unwrap_or(i32::MAX);
@@ -95,39 +95,39 @@ impl Thinner {
             })?;
         }
         let compression = if has_records { batch.compression()? } else { Compression::None };
-        let thinned = builder.finish(compression, None)?;
-        Ok(Batch::first(thinned)?.map_or(Thinned::Nothing, Thinned::Part))
+        let filtered = builder.finish(compression, None)?;
+        Ok(Batch::first(filtered)?.map_or(FilteredBatch::Dropped, FilteredBatch::Rewritten))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::golden;
-    use super::super::{BatchBuilder, RecordIter, assign};
+    use super::super::{BatchBuilder, RecordIter, assign_offsets};
     use super::*;
     use crate::types::NO_TIMESTAMP;
 
-    fn thinning() -> Thinning {
-        Thinning { keeps_header: None, horizon: Some(1_700_086_400_000), is_marker_of_nothing: false }
+    fn options() -> FilterOptions {
+        FilterOptions { keeps_header: None, horizon: Some(1_700_086_400_000), is_obsolete_marker: false }
     }
 
-    fn bytes(thinned: &Thinned<'_>) -> Option<Vec<u8>> {
-        match thinned {
-            Thinned::Part(batch) => Some(batch.bytes().to_vec()),
+    fn bytes(filtered: &FilteredBatch<'_>) -> Option<Vec<u8>> {
+        match filtered {
+            FilteredBatch::Rewritten(batch) => Some(batch.bytes().to_vec()),
             _ => None,
         }
     }
 
     #[test]
     fn retained_tombstone_gets_delete_horizon_only_once() {
-        let (batch, mut thinner) = (golden::a(), Thinner::default());
+        let (batch, mut batch_filter) = (golden::a(), BatchFilter::default());
         let batch = Batch::first(&batch).unwrap().unwrap();
-        let thinned = thinner.thin(&batch, thinning(), |record| record.key() == Some(b"k2")).unwrap();
-        let thinned = bytes(&thinned).unwrap();
-        assert_eq!(thinned, golden::c());
-        let again = Batch::first(&thinned).unwrap().unwrap();
-        let later = Thinning { horizon: Some(0), ..thinning() };
-        assert!(matches!(thinner.thin(&again, later, |_| true).unwrap(), Thinned::Whole));
+        let filtered = batch_filter.filter(&batch, options(), |record| record.key() == Some(b"k2")).unwrap();
+        let filtered = bytes(&filtered).unwrap();
+        assert_eq!(filtered, golden::c());
+        let again = Batch::first(&filtered).unwrap().unwrap();
+        let later = FilterOptions { horizon: Some(0), ..options() };
+        assert!(matches!(batch_filter.filter(&again, later, |_| true).unwrap(), FilteredBatch::Unchanged));
     }
 
     #[test]
@@ -137,17 +137,19 @@ mod tests {
         builder.push(1_700_000_000_000, Some(b"k1"), Some(b"v1"), std::iter::empty());
         builder.push(1_700_000_000_005, Some(b"k2"), Some(b"v2"), std::iter::empty());
         let bytes_of_batch = builder.finish(Compression::None, None).unwrap();
-        assign(bytes_of_batch, 42, 0);
-        let (batch, mut thinner) = (Batch::first(bytes_of_batch).unwrap().unwrap(), Thinner::default());
-        assert!(matches!(thinner.thin(&batch, thinning(), |_| false).unwrap(), Thinned::Nothing));
-        let keeps_header = Thinning { keeps_header: Some(batch.max_timestamp()), ..thinning() };
-        let empty = bytes(&thinner.thin(&batch, keeps_header, |_| false).unwrap()).unwrap();
+        assign_offsets(bytes_of_batch, 42, 0);
+        let (batch, mut batch_filter) = (Batch::first(bytes_of_batch).unwrap().unwrap(), BatchFilter::default());
+        assert!(matches!(batch_filter.filter(&batch, options(), |_| false).unwrap(), FilteredBatch::Dropped));
+        let keeps_header = FilterOptions { keeps_header: Some(batch.max_timestamp()), ..options() };
+        let empty = bytes(&batch_filter.filter(&batch, keeps_header, |_| false).unwrap()).unwrap();
         assert_eq!(empty, golden::d());
         let empty = Batch::first(&empty).unwrap().unwrap();
-        assert!(matches!(thinner.thin(&empty, keeps_header, |_| false).unwrap(), Thinned::Whole));
-        assert!(matches!(thinner.thin(&empty, thinning(), |_| false).unwrap(), Thinned::Nothing));
-        let without_time = Thinning { keeps_header: Some(NO_TIMESTAMP), ..thinning() };
-        let Thinned::Part(timeless) = thinner.thin(&empty, without_time, |_| false).unwrap() else { panic!() };
+        assert!(matches!(batch_filter.filter(&empty, keeps_header, |_| false).unwrap(), FilteredBatch::Unchanged));
+        assert!(matches!(batch_filter.filter(&empty, options(), |_| false).unwrap(), FilteredBatch::Dropped));
+        let without_time = FilterOptions { keeps_header: Some(NO_TIMESTAMP), ..options() };
+        let FilteredBatch::Rewritten(timeless) = batch_filter.filter(&empty, without_time, |_| false).unwrap() else {
+            panic!()
+        };
         assert_eq!(
             (timeless.verify_crc(), timeless.max_timestamp(), timeless.last_offset()),
             (Ok(()), NO_TIMESTAMP, 43)
@@ -163,19 +165,21 @@ mod tests {
                 builder.push(1000 - i64::from(number), Some(&[number]), Some(&value), [("h", None)].into_iter());
             }
             let whole = builder.finish(codec, None).unwrap();
-            assign(whole, 100, 3);
-            let (batch, mut thinner) = (Batch::first(whole).unwrap().unwrap(), Thinner::default());
+            assign_offsets(whole, 100, 3);
+            let (batch, mut batch_filter) = (Batch::first(whole).unwrap().unwrap(), BatchFilter::default());
             let odd = |record: &Record<'_>| record.offset() % 2 == 1;
-            let Thinned::Part(thinned) = thinner.thin(&batch, thinning(), odd).unwrap() else { panic!("{codec}") };
-            assert_eq!((thinned.verify_crc(), thinned.compression()), (Ok(()), Ok(codec)));
-            assert_eq!((thinned.base_offset(), thinned.last_offset(), thinned.leader_epoch()), (100, 149, 3));
-            assert_eq!((thinned.record_count(), thinned.base_timestamp(), thinned.max_timestamp()), (25, 999, 999));
-            let mut inflaters = (Inflater::default(), Inflater::default());
+            let FilteredBatch::Rewritten(filtered) = batch_filter.filter(&batch, options(), odd).unwrap() else {
+                panic!("{codec}")
+            };
+            assert_eq!((filtered.verify_crc(), filtered.compression()), (Ok(()), Ok(codec)));
+            assert_eq!((filtered.base_offset(), filtered.last_offset(), filtered.leader_epoch()), (100, 149, 3));
+            assert_eq!((filtered.record_count(), filtered.base_timestamp(), filtered.max_timestamp()), (25, 999, 999));
+            let mut decompressors = (Decompressor::default(), Decompressor::default());
             let areas = (
-                batch.records_area(&mut inflaters.0, 1 << 20).unwrap(),
-                thinned.records_area(&mut inflaters.1, 1 << 20).unwrap(),
+                batch.records_area(&mut decompressors.0, 1 << 20).unwrap(),
+                filtered.records_area(&mut decompressors.1, 1 << 20).unwrap(),
             );
-            assert!(RecordIter::new(thinned, areas.1).eq(RecordIter::new(batch, areas.0).filter(odd)));
+            assert!(RecordIter::new(filtered, areas.1).eq(RecordIter::new(batch, areas.0).filter(odd)));
         }
     }
 }

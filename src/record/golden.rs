@@ -58,16 +58,16 @@ pub(super) fn d() -> Vec<u8> {
 
 /// Example E: example A compressed with lz4.
 pub(super) fn e() -> Vec<u8> {
-    packed_a(100, 3, "3b1b3c06", &format!("04 22 4d 18 60 40 82 18 00 00 80 {A_RECORDS} 00 00 00 00"))
+    compressed_a(100, 3, "3b1b3c06", &format!("04 22 4d 18 60 40 82 18 00 00 80 {A_RECORDS} 00 00 00 00"))
 }
 
 /// Example F: example A compressed with snappy.
 pub(super) fn f() -> Vec<u8> {
     let payload = format!("82 53 4e 41 50 50 59 00 00 00 00 01 00 00 00 01 00 00 00 1a 18 5c {A_RECORDS}");
-    packed_a(107, 2, "3cbecb97", &payload)
+    compressed_a(107, 2, "3cbecb97", &payload)
 }
 
-fn packed_a(size: usize, attributes: u8, crc: &str, payload: &str) -> Vec<u8> {
+fn compressed_a(size: usize, attributes: u8, crc: &str, payload: &str) -> Vec<u8> {
     let mut bytes = a();
     bytes.truncate(HEADER_LEN);
     bytes.extend(hex(payload));
@@ -83,7 +83,7 @@ fn hex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
 }
 
-fn whole(bytes: &[u8]) -> Batch<'_> {
+fn parse_valid(bytes: &[u8]) -> Batch<'_> {
     let batch = Batch::first(bytes).unwrap().unwrap();
     assert_eq!(batch.size(), bytes.len());
     assert_eq!(batch.verify_crc(), Ok(()));
@@ -122,18 +122,18 @@ fn assert_is_a(batch: Batch<'_>, area: &[u8]) {
     assert_eq!((first.key(), first.value()), (Some(&b"k1"[..]), Some(&b"v1"[..])));
     let headers: Vec<_> = first.headers().map(|header| (header.key(), header.value())).collect();
     assert_eq!(headers, [("h".into(), Some(&[1][..]))]);
-    assert_eq!((records.position(), records.left()), (15, 1));
+    assert_eq!((records.position(), records.remaining()), (15, 1));
     let second = records.next().unwrap();
     assert_eq!((second.offset(), second.timestamp(), second.size()), (43, T + 5, 9));
     assert_eq!((second.key(), second.value(), second.headers().count()), (Some(&b"k2"[..]), None, 0));
     assert_eq!(records.next(), None);
-    assert_eq!((records.position(), records.left()), (24, 0));
+    assert_eq!((records.position(), records.remaining()), (24, 0));
 }
 
 #[test]
 fn plain_batch_decodes_from_golden_bytes() {
     let bytes = a();
-    let batch = whole(&bytes);
+    let batch = parse_valid(&bytes);
     assert_eq!(batch.compression(), Ok(Compression::None));
     assert_is_a(batch, batch.records_bytes());
 }
@@ -146,14 +146,14 @@ fn plain_batch_encodes_to_golden_bytes() {
     let mut producers_form = a();
     producers_form[..16].copy_from_slice(&hex("00 00 00 00 00 00 00 00  00 00 00 49  ff ff ff ff"));
     assert_eq!(batch, producers_form);
-    assign(batch, 42, 0);
+    assign_offsets(batch, 42, 0);
     assert_eq!(batch, a());
 }
 
 #[test]
 fn commit_marker_decodes_from_golden_bytes() {
     let bytes = b();
-    let batch = whole(&bytes);
+    let batch = parse_valid(&bytes);
     assert_eq!((batch.base_offset(), batch.next_offset()), (44, 45));
     assert!(batch.is_control() && batch.is_transactional());
     assert_eq!((batch.producer_id(), batch.producer_epoch(), batch.base_sequence()), (Some(1000), 7, -1));
@@ -172,14 +172,14 @@ fn commit_marker_encodes_to_golden_bytes() {
     let value = EndTransaction { coordinator_epoch: 3 }.to_value();
     builder.push(T + 9, Some(&ControlType::Commit.to_key()), Some(&value), no_headers());
     let batch = builder.finish(Compression::Gzip, None).unwrap();
-    assign(batch, 44, 0);
+    assign_offsets(batch, 44, 0);
     assert_eq!(batch, b(), "control batches stay uncompressed");
 }
 
 #[test]
 fn compacted_batch_decodes_from_golden_bytes() {
     let bytes = c();
-    let batch = whole(&bytes);
+    let batch = parse_valid(&bytes);
     assert_eq!((batch.base_offset(), batch.last_offset(), batch.record_count()), (42, 43, 1));
     assert_eq!(batch.delete_horizon(), Some(T + 86_400_000));
     let [tombstone] = records_of(batch)[..] else { panic!("one tombstone") };
@@ -190,14 +190,14 @@ fn compacted_batch_decodes_from_golden_bytes() {
 #[test]
 fn compacted_batch_encodes_to_golden_bytes() {
     let before = a();
-    let before = whole(&before);
+    let before = parse_valid(&before);
     let mut builder = BatchBuilder::new();
-    builder.begin(BatchFields { delete_horizon: Some(T + 86_400_000), ..BatchFields::kept_of(before) });
+    builder.begin(BatchFields { delete_horizon: Some(T + 86_400_000), ..BatchFields::preserved_from(before) });
     let tombstone = records_of(before)[1];
     builder.push_record(1, &tombstone);
     assert_eq!(builder.finish(Compression::None, None).unwrap(), c());
 
-    builder.begin(BatchFields { delete_horizon: Some(T + 86_400_000), ..BatchFields::kept_of(before) });
+    builder.begin(BatchFields { delete_horizon: Some(T + 86_400_000), ..BatchFields::preserved_from(before) });
     assert_eq!(builder.record_size(T + 5, Some(b"k2"), None, no_headers()), 12);
     builder.push_at(1, T + 5, Some(b"k2"), None, no_headers());
     assert_eq!(builder.finish(Compression::None, None).unwrap(), c());
@@ -206,7 +206,7 @@ fn compacted_batch_encodes_to_golden_bytes() {
 #[test]
 fn empty_batch_decodes_from_golden_bytes() {
     let bytes = d();
-    let batch = whole(&bytes);
+    let batch = parse_valid(&bytes);
     assert_eq!((batch.base_offset(), batch.next_offset(), batch.record_count()), (42, 44, 0));
     assert_eq!((batch.base_timestamp(), batch.max_timestamp()), (-1, T + 5));
     assert_eq!((batch.producer_id(), batch.producer_epoch()), (Some(1000), 7));
@@ -235,26 +235,26 @@ fn empty_batch_encodes_to_golden_bytes() {
 #[test]
 #[cfg(feature = "lz4")]
 fn lz4_batch_round_trips_through_golden_bytes() {
-    assert_packed(&e(), Compression::Lz4);
+    assert_compressed_round_trip(&e(), Compression::Lz4);
 }
 
 #[test]
 #[cfg(feature = "snappy")]
 fn snappy_batch_round_trips_through_golden_bytes() {
-    assert_packed(&f(), Compression::Snappy);
+    assert_compressed_round_trip(&f(), Compression::Snappy);
 }
 
-fn assert_packed(bytes: &[u8], compression: Compression) {
-    let batch = whole(bytes);
+fn assert_compressed_round_trip(bytes: &[u8], compression: Compression) {
+    let batch = parse_valid(bytes);
     assert_eq!(batch.compression(), Ok(compression));
-    let mut buffer = Inflater::default();
+    let mut buffer = Decompressor::default();
     assert_is_a(batch, batch.records_area(&mut buffer, 24).unwrap());
     assert_eq!(batch.records_area(&mut buffer, 23), Err(Malformed::TooLarge { limit: 23 }));
 
     let mut builder = BatchBuilder::new();
     push_records_of_a(&mut builder);
     let written = builder.finish(compression, None).unwrap();
-    assign(written, 42, 0);
+    assign_offsets(written, 42, 0);
     assert_eq!(written, bytes);
 }
 

@@ -93,10 +93,10 @@ impl BatchHeader {
     /// Returns `None`, without a reason, if its base offset is not `expected` or [`first`](BatchHeader::first) would
     /// reject the header.
     #[inline]
-    pub(crate) fn end_of_first(bytes: &[u8], expected: Offset) -> Option<(usize, Offset)> {
-        let header = BatchHeader::of_whole(bytes)?;
+    pub(crate) fn size_and_next_offset(bytes: &[u8], expected: Offset) -> Option<(usize, Offset)> {
+        let header = BatchHeader::from_prefix_unchecked(bytes)?;
         let (size, delta) = (header.size.get(), header.last_offset_delta());
-        let is_right = header.magic == MAGIC
+        let is_valid = header.magic == MAGIC
             && SIZE_FIELD_MIN <= size
             && header.base_offset() == expected
             && 0 <= expected
@@ -104,18 +104,18 @@ impl BatchHeader {
             && 0 <= header.record_count();
         let next_offset = expected.checked_add(i64::from(delta))?.checked_add(1)?;
         // Compute the sum only for a valid header, because a corrupt size can be negative.
-        is_right.then(|| (size as usize + LOG_OVERHEAD, next_offset))
+        is_valid.then(|| (size as usize + LOG_OVERHEAD, next_offset))
     }
 
     /// Reinterprets the start of `bytes` as a header without validating it. [`first`](BatchHeader::first) validates.
-    pub(crate) fn of_whole(bytes: &[u8]) -> Option<&Self> {
+    pub(crate) fn from_prefix_unchecked(bytes: &[u8]) -> Option<&Self> {
         BatchHeader::ref_from_prefix(bytes).ok().map(|(header, _)| header)
     }
 
     /// Serializes the header. The part covered by the CRC is stored in the same 8-byte words that the CRC code loads,
     /// because a load that spans several recent stores stalls the CPU.
     #[inline]
-    pub(crate) fn write(&self, place: &mut [u8; HEADER_LEN]) {
+    pub(crate) fn write(&self, destination: &mut [u8; HEADER_LEN]) {
         let attributes = u64::from(self.attributes.get() as u16);
         let last_offset_delta = u64::from(self.last_offset_delta.get() as u32);
         let [base_timestamp, max_timestamp, producer_id] =
@@ -129,10 +129,10 @@ impl BatchHeader {
             producer_id << 16 | producer_epoch,
             base_sequence << 32 | u64::from(self.record_count.get() as u32),
         ];
-        let (head, covered) = place.split_at_mut(ATTRIBUTES_OFFSET);
+        let (head, covered) = destination.split_at_mut(ATTRIBUTES_OFFSET);
         head.copy_from_slice(self.as_bytes().split_at(ATTRIBUTES_OFFSET).0);
-        for (place, word) in covered.as_chunks_mut().0.iter_mut().zip(words) {
-            *place = word.to_be_bytes();
+        for (destination, word) in covered.as_chunks_mut().0.iter_mut().zip(words) {
+            *destination = word.to_be_bytes();
         }
     }
 
@@ -300,7 +300,7 @@ impl Attributes {
     const DELETE_HORIZON: i16 = 0x40;
 
     /// The bits that a client may set.
-    pub(crate) const OF_CLIENTS: i16 = Self::CODEC | Self::LOG_APPEND_TIME | Self::TRANSACTIONAL;
+    pub(crate) const CLIENT_BITS: i16 = Self::CODEC | Self::LOG_APPEND_TIME | Self::TRANSACTIONAL;
 
     pub(crate) fn from_bits(bits: i16) -> Self {
         Attributes(bits)
@@ -385,12 +385,12 @@ mod tests {
     /// The inputs have distinct values in all bytes, or all bits set in one or all bytes.
     #[test]
     fn header_write_reproduces_every_byte() {
-        let counted: [u8; HEADER_LEN] = std::array::from_fn(|at| at as u8 + 1);
-        let one_set = (0..HEADER_LEN).map(|set| std::array::from_fn(|at| if at == set { 0xff } else { 0 }));
+        let counted: [u8; HEADER_LEN] = std::array::from_fn(|index| index as u8 + 1);
+        let one_set = (0..HEADER_LEN).map(|set| std::array::from_fn(|index| if index == set { 0xff } else { 0 }));
         for bytes in one_set.chain([counted, [0xff; HEADER_LEN]]) {
-            let mut place = [0x55; HEADER_LEN];
-            BatchHeader::of_whole(&bytes).unwrap().write(&mut place);
-            assert_eq!(place, bytes);
+            let mut destination = [0x55; HEADER_LEN];
+            BatchHeader::from_prefix_unchecked(&bytes).unwrap().write(&mut destination);
+            assert_eq!(destination, bytes);
         }
     }
 

@@ -42,7 +42,7 @@
 //!
 //! # Writing
 //!
-//! [`BatchBuilder`] encodes records after space for the header, which it fills in last. [`assign`] and
+//! [`BatchBuilder`] encodes records after space for the header, which it fills in last. [`assign_offsets`] and
 //! [`stamp_log_append_time`] then modify a finished batch in place.
 //!
 //! # After a crash
@@ -83,18 +83,18 @@ mod varint;
 
 pub(crate) use batch::{Batch, Batches};
 #[cfg(feature = "_fuzzing")]
-pub(crate) use builder::seal;
-pub(crate) use builder::{BatchBuilder, BatchFields, assign, stamp_log_append_time, store};
-pub(crate) use compress::{InflateBuffer, Inflater};
+pub(crate) use builder::update_crc;
+pub(crate) use builder::{BatchBuilder, BatchFields, assign_offsets, copy_size_last, stamp_log_append_time};
+pub(crate) use compress::{DecompressBuffer, Decompressor};
 pub(crate) use control::{ControlType, EndTransaction, ProducerEpoch};
 pub(crate) use crc::crc32c;
-pub(crate) use filter::{Thinned, Thinner, Thinning};
+pub(crate) use filter::{BatchFilter, FilterOptions, FilteredBatch};
 pub(crate) use header::{BatchHeader, Compression, HEADER_LEN};
 pub(crate) use malformed::Malformed;
 pub(crate) use record::RecordIter;
 pub use record::{Header, Headers, Record};
-pub(crate) use stream::{AT_ONCE, RecordStream};
-pub(crate) use validate::{Rejection, Rules, validate};
+pub(crate) use stream::{DECOMPRESS_CHUNK_LEN, RecordStream};
+pub(crate) use validate::{BatchRejection, ValidationRules, validate};
 pub(crate) use varint::read_varlong;
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use std::iter::FusedIterator;
 
 use super::batch::Batch;
 use super::malformed::Malformed;
-use super::varint::{ShortReader, read_varint, read_varlong};
+use super::varint::{FastVarintReader, read_varint, read_varlong};
 use crate::types::{Offset, Timestamp, TimestampType};
 
 /// A record of a log, borrowed from the bytes that were read.
@@ -74,8 +74,8 @@ impl<'a> Record<'a> {
 
     /// Returns whether the record's headers are well formed.
     #[inline(always)]
-    pub(crate) fn has_headers(&self) -> bool {
-        are_headers(self.headers)
+    pub(crate) fn has_valid_headers(&self) -> bool {
+        are_valid_headers(self.headers)
     }
 
     /// Returns the encoded header count and headers.
@@ -102,8 +102,8 @@ impl fmt::Debug for Record<'_> {
         f.debug_struct("Record")
             .field("offset", &self.offset)
             .field("timestamp", &self.timestamp)
-            .field("key", &self.key.map(<[u8]>::escape_ascii).map(Quoted))
-            .field("value", &self.value.map(<[u8]>::escape_ascii).map(Quoted))
+            .field("key", &self.key.map(<[u8]>::escape_ascii).map(EscapedBytes))
+            .field("value", &self.value.map(<[u8]>::escape_ascii).map(EscapedBytes))
             .field("headers", &self.headers())
             .finish()
     }
@@ -139,7 +139,7 @@ impl<'a> Header<'a> {
 
 impl fmt::Debug for Header<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let value = self.value.map(<[u8]>::escape_ascii).map(Quoted);
+        let value = self.value.map(<[u8]>::escape_ascii).map(EscapedBytes);
         f.debug_struct("Header").field("key", &self.key()).field("value", &value).finish()
     }
 }
@@ -196,9 +196,9 @@ impl fmt::Debug for Headers<'_> {
 }
 
 /// Prints bytes as a string with escapes.
-struct Quoted<'a>(std::slice::EscapeAscii<'a>);
+struct EscapedBytes<'a>(std::slice::EscapeAscii<'a>);
 
-impl fmt::Debug for Quoted<'_> {
+impl fmt::Debug for EscapedBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.0)
     }
@@ -208,13 +208,13 @@ impl fmt::Debug for Quoted<'_> {
 ///
 /// It yields no `Result`, because decoding cannot fail after that check. On unchecked or modified bytes it stops early.
 /// A reader can pause in the middle of a batch by saving [`position`](RecordIter::position) and
-/// [`left`](RecordIter::left), and resume from them later.
+/// [`remaining`](RecordIter::remaining), and resume from them later.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordIter<'a> {
     area: &'a [u8],
     /// The part of `area` that has not been decoded yet.
     rest: &'a [u8],
-    left: usize,
+    remaining: usize,
     base_offset: Offset,
     base_timestamp: Timestamp,
     /// Mask for timestamp deltas: all ones for `CreateTime`, and 0 for `LogAppendTime`, which ignores them.
@@ -229,7 +229,7 @@ impl<'a> RecordIter<'a> {
 
     /// Creates an empty iterator.
     pub(crate) fn empty() -> Self {
-        RecordIter { area: &[], rest: &[], left: 0, base_offset: 0, base_timestamp: 0, delta_mask: 0 }
+        RecordIter { area: &[], rest: &[], remaining: 0, base_offset: 0, base_timestamp: 0, delta_mask: 0 }
     }
 
     /// Like [`new`](Self::new), but yields the records' create times even if the batch is marked `LogAppendTime`.
@@ -237,14 +237,14 @@ impl<'a> RecordIter<'a> {
         RecordIter { base_timestamp: batch.base_timestamp(), delta_mask: -1, ..Self::new(batch, area) }
     }
 
-    /// Resumes iteration at byte `position` of `area`, with `left` records remaining.
-    pub(crate) fn resume(batch: Batch<'_>, area: &'a [u8], position: usize, left: usize) -> Self {
+    /// Resumes iteration at byte `position` of `area`, with `remaining` records remaining.
+    pub(crate) fn resume(batch: Batch<'_>, area: &'a [u8], position: usize, remaining: usize) -> Self {
         let (base_timestamp, delta_mask) = match batch.timestamp_type() {
             TimestampType::CreateTime => (batch.base_timestamp(), -1),
             TimestampType::LogAppendTime => (batch.max_timestamp(), 0),
         };
         let rest = area.get(position..).unwrap_or_default();
-        RecordIter { area, rest, left, base_offset: batch.base_offset(), base_timestamp, delta_mask }
+        RecordIter { area, rest, remaining, base_offset: batch.base_offset(), base_timestamp, delta_mask }
     }
 
     /// Returns the number of bytes of `area` consumed so far.
@@ -256,7 +256,7 @@ impl<'a> RecordIter<'a> {
     /// Returns whether all records and all bytes have been consumed.
     #[inline]
     pub(crate) fn is_at_end(&self) -> bool {
-        self.left == 0 && self.rest.is_empty()
+        self.remaining == 0 && self.rest.is_empty()
     }
 
     /// Returns the bytes of all records.
@@ -266,8 +266,8 @@ impl<'a> RecordIter<'a> {
 
     /// Returns the number of remaining records.
     #[inline]
-    pub(crate) fn left(&self) -> usize {
-        self.left
+    pub(crate) fn remaining(&self) -> usize {
+        self.remaining
     }
 }
 
@@ -278,14 +278,14 @@ impl<'a> Iterator for RecordIter<'a> {
     // time.
     #[inline(always)]
     fn next(&mut self) -> Option<Record<'a>> {
-        let left = self.left.checked_sub(1)?;
-        let (raw, rest) = match RawRecord::read_short(self.rest) {
+        let remaining = self.remaining.checked_sub(1)?;
+        let (raw, rest) = match RawRecord::read_fast(self.rest) {
             Some(short) => short,
             None => RawRecord::read(self.rest, 0).ok()?,
         };
         let size = self.rest.len() - rest.len();
         self.rest = rest;
-        self.left = left;
+        self.remaining = remaining;
         Some(Record {
             offset: self.base_offset.wrapping_add(i64::from(raw.offset_delta)),
             timestamp: self.base_timestamp.wrapping_add(raw.timestamp_delta & self.delta_mask),
@@ -298,19 +298,19 @@ impl<'a> Iterator for RecordIter<'a> {
 
     /// Skips records by their length prefix, without decoding them.
     fn nth(&mut self, count: usize) -> Option<Record<'a>> {
-        let passed = count.min(self.left);
-        for _ in 0..passed {
+        let skipped = count.min(self.remaining);
+        for _ in 0..skipped {
             let mut body = self.rest;
             let length = usize::try_from(read_varint(&mut body).ok()?).ok()?;
             self.rest = body.get(length..)?;
-            self.left -= 1;
+            self.remaining -= 1;
         }
         self.next()
     }
 
     #[inline]
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (0, Some(self.left))
+        (0, Some(self.remaining))
     }
 }
 
@@ -330,17 +330,17 @@ impl<'a> RawRecord<'a> {
     /// is only used in errors.
     #[inline(never)]
     pub(super) fn read(area: &'a [u8], index: i32) -> Result<(Self, &'a [u8]), Malformed> {
-        let misfit = Malformed::BadRecord { index };
+        let bad_length = Malformed::BadRecord { index };
         let mut rest = area;
         let length = read_varint(&mut rest)?;
-        let length = usize::try_from(length).map_err(|_| misfit)?;
-        let (mut body, tail) = rest.split_at_checked(length).ok_or(misfit)?;
-        let (_attributes, fields) = body.split_first().ok_or(misfit)?;
+        let length = usize::try_from(length).map_err(|_| bad_length)?;
+        let (mut body, tail) = rest.split_at_checked(length).ok_or(bad_length)?;
+        let (_attributes, fields) = body.split_first().ok_or(bad_length)?;
         body = fields;
         let timestamp_delta = read_varlong(&mut body)?;
         let offset_delta = read_varint(&mut body)?;
-        let key = read_bytes(&mut body).ok_or(misfit)?;
-        let value = read_bytes(&mut body).ok_or(misfit)?;
+        let key = read_bytes(&mut body).ok_or(bad_length)?;
+        let value = read_bytes(&mut body).ok_or(bad_length)?;
         Ok((RawRecord { offset_delta, timestamp_delta, key, value, headers: body }, tail))
     }
 
@@ -350,30 +350,30 @@ impl<'a> RawRecord<'a> {
     /// Each group of varints is decoded from one word, with one bounds check. No sum can overflow, because no value
     /// exceeds 8191.
     #[inline(always)]
-    pub(super) fn read_short(area: &'a [u8]) -> Option<(Self, &'a [u8])> {
+    pub(super) fn read_fast(area: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let head: &[u8; 16] = area.first_chunk()?;
-        let mut at = ShortReader::new(head, 0)?;
-        let length = at.length()?;
-        let (record, tail) = area.split_at_checked(at.position + length)?;
-        at.skip(1); // the attributes
-        let timestamp_delta = at.number()?;
-        let offset_delta = at.length()?;
+        let mut reader = FastVarintReader::new(head, 0)?;
+        let length = reader.length()?;
+        let (record, tail) = area.split_at_checked(reader.position + length)?;
+        reader.skip(1); // the attributes
+        let timestamp_delta = reader.number()?;
+        let offset_delta = reader.length()?;
         // At most seven bytes are consumed so far.
-        let mut at = ShortReader::new(head, at.position)?;
+        let mut reader = FastVarintReader::new(head, reader.position)?;
         let mut key = None;
-        if !at.skip_null() {
-            let length = at.length()?;
-            key = Some(record.get(at.position..at.position + length)?);
-            at = ShortReader::new(area, at.position + length)?;
+        if !reader.skip_null() {
+            let length = reader.length()?;
+            key = Some(record.get(reader.position..reader.position + length)?);
+            reader = FastVarintReader::new(area, reader.position + length)?;
         }
         let mut value = None;
-        if let Some(length) = at.length() {
-            value = Some(record.get(at.position..at.position + length)?);
-            at.position += length;
-        } else if !at.skip_null() {
+        if let Some(length) = reader.length() {
+            value = Some(record.get(reader.position..reader.position + length)?);
+            reader.position += length;
+        } else if !reader.skip_null() {
             return None;
         }
-        let headers = record.get(at.position..)?;
+        let headers = record.get(reader.position..)?;
         let (timestamp_delta, offset_delta) = (i64::from(timestamp_delta), offset_delta as i32);
         Some((RawRecord { offset_delta, timestamp_delta, key, value, headers }, tail))
     }
@@ -381,11 +381,11 @@ impl<'a> RawRecord<'a> {
     /// Checks that the headers fill exactly the rest of the record. `index` is only used in errors.
     #[inline(always)]
     pub(super) fn check_headers(&self, index: i32) -> Result<(), Malformed> {
-        if self.headers == [0] { Ok(()) } else { self.check_some_headers(index) }
+        if self.headers == [0] { Ok(()) } else { self.check_nonempty_headers(index) }
     }
 
     #[inline(never)]
-    fn check_some_headers(&self, index: i32) -> Result<(), Malformed> {
+    fn check_nonempty_headers(&self, index: i32) -> Result<(), Malformed> {
         let mut headers = Headers::parse(self.headers).ok_or(Malformed::BadHeader { index })?;
         headers.by_ref().for_each(drop);
         match (headers.left, headers.rest) {
@@ -398,12 +398,12 @@ impl<'a> RawRecord<'a> {
 
 /// Returns whether `bytes` is exactly a header count followed by that many well-formed headers.
 #[inline(always)]
-fn are_headers(bytes: &[u8]) -> bool {
-    bytes == [0] || are_some_headers(bytes)
+fn are_valid_headers(bytes: &[u8]) -> bool {
+    bytes == [0] || are_valid_nonempty_headers(bytes)
 }
 
 #[inline(never)]
-fn are_some_headers(bytes: &[u8]) -> bool {
+fn are_valid_nonempty_headers(bytes: &[u8]) -> bool {
     let Some(mut headers) = Headers::parse(bytes) else { return false };
     headers.by_ref().for_each(drop);
     headers.left == 0 && headers.rest.is_empty()
@@ -430,13 +430,13 @@ mod tests {
         key: Option<&[u8]>,
         value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
-        look: impl FnOnce(Record<'_>),
+        check: impl FnOnce(Record<'_>),
     ) {
         let mut builder = BatchBuilder::new();
         builder.push(7, key, value, headers.iter().copied());
         let batch = Batch::first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
         assert_eq!(batch.check_records(batch.records_bytes()), Ok(()));
-        look(RecordIter::new(batch, batch.records_bytes()).next().unwrap());
+        check(RecordIter::new(batch, batch.records_bytes()).next().unwrap());
     }
 
     #[test]

@@ -5,13 +5,13 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::builder::BatchFields;
-use super::compress::{deflate, inflate};
+use super::compress::{compress, decompress};
 use super::*;
 use crate::types::TimestampType;
 
 /// A decoded record that owns its data.
 #[derive(Clone, Debug, PartialEq)]
-struct Plain {
+struct OwnedRecord {
     offset: i64,
     timestamp: i64,
     key: Option<Vec<u8>>,
@@ -19,9 +19,9 @@ struct Plain {
     headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
-impl Plain {
+impl OwnedRecord {
     fn of(record: Record<'_>) -> Self {
-        Plain {
+        OwnedRecord {
             offset: record.offset(),
             timestamp: record.timestamp(),
             key: record.key().map(<[u8]>::to_vec),
@@ -70,7 +70,7 @@ impl Cursor {
 
 /// Decodes an uncompressed batch with the reference decoder. Returns `None` on any format violation, but ignores the
 /// CRC.
-fn decode(bytes: &[u8]) -> Option<Vec<Plain>> {
+fn decode(bytes: &[u8]) -> Option<Vec<OwnedRecord>> {
     let mut cursor = Cursor(bytes.to_vec());
     let base_offset = cursor.fixed(8)?;
     let size = cursor.fixed(4)?;
@@ -109,7 +109,7 @@ fn decode(bytes: &[u8]) -> Option<Vec<Plain>> {
             return None;
         }
         next_delta = delta + 1;
-        records.push(Plain {
+        records.push(OwnedRecord {
             offset: (base_offset + delta) as i64,
             timestamp: if attributes & 8 == 0 { timestamp as i64 } else { max_timestamp as i64 },
             key,
@@ -121,15 +121,15 @@ fn decode(bytes: &[u8]) -> Option<Vec<Plain>> {
 }
 
 /// Decodes an uncompressed batch with the real decoder.
-fn decode_fast(bytes: &[u8]) -> Option<Vec<Plain>> {
+fn decode_fast(bytes: &[u8]) -> Option<Vec<OwnedRecord>> {
     let batch = Batch::first(bytes).ok()??;
     if batch.size() != bytes.len() || batch.compression() != Ok(Compression::None) {
         return None;
     }
     batch.check_records(batch.records_bytes()).ok()?;
     let mut records = RecordIter::new(batch, batch.records_bytes());
-    let decoded: Vec<_> = records.by_ref().map(Plain::of).collect();
-    assert_eq!((records.left(), records.position()), (0, batch.records_bytes().len()));
+    let decoded: Vec<_> = records.by_ref().map(OwnedRecord::of).collect();
+    assert_eq!((records.remaining(), records.position()), (0, batch.records_bytes().len()));
     Some(decoded)
 }
 
@@ -137,27 +137,27 @@ fn blob(len: usize) -> impl Strategy<Value = Option<Vec<u8>>> {
     option::weighted(0.8, vec(any::<u8>(), 0..len))
 }
 
-fn plain_record() -> impl Strategy<Value = Plain> {
+fn plain_record() -> impl Strategy<Value = OwnedRecord> {
     let timestamp = prop_oneof![0..4000_i64, Just(-1), any::<i64>()];
     let headers = vec((".{0,3}", blob(5)), 0..3);
     (1..3_i64, timestamp, blob(90), blob(200), headers).prop_map(|(offset, timestamp, key, value, headers)| {
         let headers = headers.into_iter().map(|(key, value)| (key.into_bytes(), value)).collect();
-        Plain { offset, timestamp, key, value, headers }
+        OwnedRecord { offset, timestamp, key, value, headers }
     })
 }
 
 /// Generates header fields and records whose offsets start at `base_offset` and have gaps.
-fn plain_batch() -> impl Strategy<Value = (BatchFields, Vec<Plain>)> {
+fn plain_batch() -> impl Strategy<Value = (BatchFields, Vec<OwnedRecord>)> {
     let fields = (0..i64::MAX - 1000, any::<bool>(), option::of(any::<i64>()), 0..3_i32);
     (fields, vec(plain_record(), 1..80)).prop_map(
-        |((base_offset, append_time, delete_horizon, behind), mut records)| {
+        |((base_offset, append_time, delete_horizon, trailing_gap), mut records)| {
             let mut fields = BatchFields { base_offset, delete_horizon, ..BatchFields::default() };
             let mut next = base_offset - 1;
             for record in &mut records {
                 next += record.offset;
                 record.offset = next;
             }
-            fields.last_offset_delta = Some((next - base_offset) as i32 + behind);
+            fields.last_offset_delta = Some((next - base_offset) as i32 + trailing_gap);
             if append_time {
                 fields.timestamp_type = TimestampType::LogAppendTime;
                 fields.max_timestamp = Some(77);
@@ -167,7 +167,12 @@ fn plain_batch() -> impl Strategy<Value = (BatchFields, Vec<Plain>)> {
     )
 }
 
-fn encode<'a>(builder: &'a mut BatchBuilder, fields: BatchFields, records: &[Plain], with: Compression) -> &'a [u8] {
+fn encode<'a>(
+    builder: &'a mut BatchBuilder,
+    fields: BatchFields,
+    records: &[OwnedRecord],
+    codec: Compression,
+) -> &'a [u8] {
     builder.begin(fields);
     let mut last = -1;
     for record in records {
@@ -181,19 +186,19 @@ fn encode<'a>(builder: &'a mut BatchBuilder, fields: BatchFields, records: &[Pla
         assert!(builder.len() == before + expected || last + 1 < delta);
         last = delta;
     }
-    let batch = builder.finish(with, None).unwrap();
+    let batch = builder.finish(codec, None).unwrap();
     let parsed = Batch::first(batch).unwrap().unwrap();
     assert_eq!(parsed.verify_crc(), Ok(()));
     batch
 }
 
 /// Returns `records` as a reader should see them, with the log append time applied.
-fn seen(fields: BatchFields, records: &[Plain]) -> Vec<Plain> {
-    let mut seen = records.to_vec();
+fn expected_records(fields: BatchFields, records: &[OwnedRecord]) -> Vec<OwnedRecord> {
+    let mut expected_records = records.to_vec();
     if fields.timestamp_type == TimestampType::LogAppendTime {
-        seen.iter_mut().for_each(|record| record.timestamp = 77);
+        expected_records.iter_mut().for_each(|record| record.timestamp = 77);
     }
-    seen
+    expected_records
 }
 
 proptest! {
@@ -201,23 +206,23 @@ proptest! {
     fn both_decoders_return_what_was_encoded((fields, records) in plain_batch()) {
         let mut builder = BatchBuilder::new();
         let bytes = encode(&mut builder, fields, &records, Compression::None);
-        let seen = seen(fields, &records);
-        prop_assert_eq!(decode(bytes), Some(seen.clone()));
-        prop_assert_eq!(decode_fast(bytes), Some(seen));
+        let expected_records = expected_records(fields, &records);
+        prop_assert_eq!(decode(bytes), Some(expected_records.clone()));
+        prop_assert_eq!(decode_fast(bytes), Some(expected_records));
     }
 
     #[test]
     fn every_codec_returns_what_was_encoded((fields, records) in plain_batch()) {
         let mut builder = BatchBuilder::new();
-        let mut buffer = Inflater::default();
-        for with in [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
-            if with.is_supported() {
-                let batch = Batch::first(encode(&mut builder, fields, &records, with)).unwrap().unwrap();
-                prop_assert_eq!(batch.compression(), Ok(with));
+        let mut buffer = Decompressor::default();
+        for codec in [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+            if codec.is_supported() {
+                let batch = Batch::first(encode(&mut builder, fields, &records, codec)).unwrap().unwrap();
+                prop_assert_eq!(batch.compression(), Ok(codec));
                 let area = batch.records_area(&mut buffer, 1 << 20).unwrap();
                 prop_assert_eq!(batch.check_records(area), Ok(()));
-                let decoded: Vec<_> = RecordIter::new(batch, area).map(Plain::of).collect();
-                prop_assert_eq!(decoded, seen(fields, &records));
+                let decoded: Vec<_> = RecordIter::new(batch, area).map(OwnedRecord::of).collect();
+                prop_assert_eq!(decoded, expected_records(fields, &records));
             }
         }
     }
@@ -229,12 +234,12 @@ proptest! {
         let mut whole = RecordIter::new(batch, batch.records_bytes());
         let taken: usize = whole.by_ref().take(stop).map(|record| record.size()).sum();
         prop_assert_eq!(whole.position(), taken);
-        let resumed = RecordIter::resume(batch, batch.records_bytes(), whole.position(), whole.left());
+        let resumed = RecordIter::resume(batch, batch.records_bytes(), whole.position(), whole.remaining());
         let mut skipping = RecordIter::new(batch, batch.records_bytes());
         if let Some(before) = stop.checked_sub(1) {
             skipping.nth(before);
         }
-        prop_assert_eq!((skipping.position(), skipping.left()), (whole.position(), whole.left()));
+        prop_assert_eq!((skipping.position(), skipping.remaining()), (whole.position(), whole.remaining()));
         prop_assert!(resumed.eq(whole));
     }
 
@@ -266,7 +271,7 @@ proptest! {
         area.truncate(at);
         area.extend(garbage);
         let records = RecordIter::new(batch, &area);
-        prop_assert!(records.map(Plain::of).count() <= batch.record_count() as usize);
+        prop_assert!(records.map(OwnedRecord::of).count() <= batch.record_count() as usize);
     }
 
     #[test]
@@ -276,14 +281,14 @@ proptest! {
             bytes[8..12].copy_from_slice(&size.to_be_bytes());
             bytes[16] = 2;
         }
-        let mut buffer = Inflater::default();
+        let mut buffer = Decompressor::default();
         let mut batches = Batches::new(&bytes);
         for (_, batch) in batches.by_ref().flatten() {
             let _ = batch.verify_crc();
             let _ = (batch.last_sequence(), batch.next_offset(), batch.delete_horizon());
             if let Ok(area) = batch.records_area(&mut buffer, 1 << 16) {
                 let _ = batch.check_records(area);
-                RecordIter::new(batch, area).for_each(|record| drop(Plain::of(record)));
+                RecordIter::new(batch, area).for_each(|record| drop(OwnedRecord::of(record)));
             }
         }
         prop_assert!(batches.position() <= bytes.len());
@@ -296,19 +301,19 @@ proptest! {
         cut: prop::sample::Index,
         limit in 0..3000_usize,
     ) {
-        for with in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
-            if !with.is_supported() {
+        for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+            if !codec.is_supported() {
                 continue;
             }
             let mut stream = Vec::new();
-            deflate(with, None, &text, &mut stream).unwrap();
+            compress(codec, None, &text, &mut stream).unwrap();
             for (index, value) in &damage {
                 let index = index.index(stream.len());
                 stream[index] = *value;
             }
             for len in [stream.len(), cut.index(stream.len() + 1)] {
                 let mut out = b"before".to_vec();
-                match inflate(with, &stream[..len], &mut out, limit) {
+                match decompress(codec, &stream[..len], &mut out, limit) {
                     Ok(()) => prop_assert!(out.len() <= limit + 6),
                     Err(_) => prop_assert_eq!(&out[..], b"before"),
                 }

@@ -2,14 +2,14 @@
 //!
 //! An accepted batch can decompress to any size: ten thousand log lines may compress to a few kilobytes, and a size
 //! limit can be lowered after the batch was written. Readers therefore limit only their memory use. A batch larger than
-//! [`AT_ONCE`] is decompressed in chunks. A chunk exceeds that size only for a single larger record, and grows only as
+//! [`DECOMPRESS_CHUNK_LEN`] is decompressed in chunks. A chunk exceeds that size only for a single larger record, and grows only as
 //! that record's bytes actually arrive.
 
 use std::io::{ErrorKind, Read};
 use std::ops::ControlFlow;
 
 use super::batch::Batch;
-use super::compress::{self, InflateBuffer, Inflater};
+use super::compress::{self, DecompressBuffer, Decompressor};
 use super::header::Compression;
 use super::malformed::Malformed;
 use super::record::{RawRecord, Record, RecordIter};
@@ -17,7 +17,7 @@ use super::varint::read_varint;
 
 /// Maximum decompressed size of a batch that is handled in one piece, and the chunk size for larger batches. It is
 /// smaller in unit tests.
-pub(crate) const AT_ONCE: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
+pub(crate) const DECOMPRESS_CHUNK_LEN: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 
 /// Bytes decompressed per read, between two checks of the output size.
 const STEP: usize = 256 << 10;
@@ -33,7 +33,7 @@ pub(crate) struct RecordStream<'a> {
     /// The decompressed start of a record that the last chunk did not complete.
     rest: Vec<u8>,
     /// The number of records returned so far, and the offset delta of the last one.
-    shown: i32,
+    returned: i32,
     previous: i32,
 }
 
@@ -46,12 +46,12 @@ impl<'a> RecordStream<'a> {
     pub(crate) fn new(batch: Batch<'a>) -> Result<Self, Malformed> {
         let compression = batch.compression()?;
         let source = compress::reader(compression, batch.records_bytes())?;
-        Ok(RecordStream { batch, compression, source, rest: Vec::new(), shown: 0, previous: -1 })
+        Ok(RecordStream { batch, compression, source, rest: Vec::new(), returned: 0, previous: -1 })
     }
 
     /// Returns whether all records have been returned.
     pub(crate) fn is_at_end(&self) -> bool {
-        self.shown == self.batch.record_count()
+        self.returned == self.batch.record_count()
     }
 
     /// Returns the offset after the records returned so far, or after the batch once all have been returned.
@@ -69,46 +69,46 @@ impl<'a> RecordStream<'a> {
     /// # Errors
     ///
     /// Fails if the next record is malformed, or with `TooLarge` if memory for it cannot be allocated.
-    pub(crate) fn next(&mut self, out: &mut InflateBuffer) -> Result<usize, Malformed> {
-        let (before, mut wanted) = (self.shown, AT_ONCE);
+    pub(crate) fn next(&mut self, out: &mut DecompressBuffer) -> Result<usize, Malformed> {
+        let (before, mut wanted) = (self.returned, DECOMPRESS_CHUNK_LEN);
         out.clear();
         out.extend(&std::mem::take(&mut self.rest));
         loop {
-            let is_all = self.inflate_to(out, wanted)?;
-            let whole = self.check_whole(out.as_slice())?;
+            let is_input_exhausted = self.decompress_to(out, wanted)?;
+            let complete_len = self.check_complete_records(out.as_slice())?;
             if self.is_at_end() {
-                self.inflate_to(out, whole + 1)?;
-                let left = out.len() - whole;
+                self.decompress_to(out, complete_len + 1)?;
+                let left = out.len() - complete_len;
                 return if left == 0 {
-                    Ok((self.shown - before) as usize)
+                    Ok((self.returned - before) as usize)
                 } else {
                     Err(Malformed::TrailingBytes(left))
                 };
             }
-            if is_all {
-                let (found, count) = (self.shown, self.batch.record_count());
-                let is_cut = whole < out.len();
-                return Err(if is_cut {
+            if is_input_exhausted {
+                let (found, count) = (self.returned, self.batch.record_count());
+                let is_truncated = complete_len < out.len();
+                return Err(if is_truncated {
                     Malformed::BadRecord { index: found }
                 } else {
                     Malformed::MissingRecords { found, count }
                 });
             }
-            if before < self.shown {
-                self.rest.extend_from_slice(out.as_slice().get(whole..).unwrap_or_default());
-                out.truncate(whole);
-                return Ok((self.shown - before) as usize);
+            if before < self.returned {
+                self.rest.extend_from_slice(out.as_slice().get(complete_len..).unwrap_or_default());
+                out.truncate(complete_len);
+                return Ok((self.returned - before) as usize);
             }
             wanted = out.len().saturating_mul(2); // a single record exceeds the chunk size
         }
     }
 
     /// Decompresses until `out` has `wanted` bytes or the input ends. Returns whether the input ended.
-    fn inflate_to(&mut self, out: &mut InflateBuffer, wanted: usize) -> Result<bool, Malformed> {
+    fn decompress_to(&mut self, out: &mut DecompressBuffer, wanted: usize) -> Result<bool, Malformed> {
         while out.len() < wanted {
             let limit = out.len();
-            let room = out.try_room(STEP.min(wanted - limit)).ok_or(Malformed::TooLarge { limit })?;
-            match self.source.read(room) {
+            let spare = out.try_spare_mut(STEP.min(wanted - limit)).ok_or(Malformed::TooLarge { limit })?;
+            match self.source.read(spare) {
                 Ok(0) => return Ok(true),
                 Ok(read) => out.advance(read),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -119,38 +119,38 @@ impl<'a> RecordStream<'a> {
     }
 
     /// Validates the complete records at the start of `area`, and returns their total size.
-    fn check_whole(&mut self, area: &[u8]) -> Result<usize, Malformed> {
+    fn check_complete_records(&mut self, area: &[u8]) -> Result<usize, Malformed> {
         let mut rest = area;
-        while !self.is_at_end() && is_whole(rest) {
-            let index = self.shown;
-            let (record, behind) = RawRecord::read(rest, index)?;
+        while !self.is_at_end() && starts_with_complete_record(rest) {
+            let index = self.returned;
+            let (record, after) = RawRecord::read(rest, index)?;
             record.check_headers(index)?;
             let delta = record.offset_delta;
             if delta <= self.previous || self.batch.last_offset_delta() < delta {
                 return Err(Malformed::BadOffsetDelta { index, delta });
             }
-            (rest, self.previous, self.shown) = (behind, delta, index + 1);
+            (rest, self.previous, self.returned) = (after, delta, index + 1);
         }
         Ok(area.len() - rest.len())
     }
 }
 
 /// Returns whether `bytes` starts with a complete record, or with an invalid length that more input cannot fix.
-fn is_whole(bytes: &[u8]) -> bool {
-    let mut behind = bytes;
-    match read_varint(&mut behind) {
-        Ok(length) => usize::try_from(length).is_ok_and(|length| length <= behind.len()) || length < 0,
+fn starts_with_complete_record(bytes: &[u8]) -> bool {
+    let mut after = bytes;
+    match read_varint(&mut after) {
+        Ok(length) => usize::try_from(length).is_ok_and(|length| length <= after.len()) || length < 0,
         Err(_) => LENGTH_MAX <= bytes.len(),
     }
 }
 
 /// How the records of a batch are accessed after `Batch::decompress`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Inflated {
+pub(crate) enum DecompressMode {
     /// All records were validated. If the batch is compressed, they are in the decompressor's buffer.
-    AtOnce,
+    Buffered,
     /// The records are too large for one buffer and must be streamed.
-    InPieces,
+    Streamed,
 }
 
 impl Batch<'_> {
@@ -162,40 +162,40 @@ impl Batch<'_> {
     /// Fails if the records are malformed.
     pub(crate) fn for_each_record<B>(
         &self,
-        inflater: &mut Inflater,
-        look: impl FnMut(&Record<'_>) -> ControlFlow<B>,
+        decompressor: &mut Decompressor,
+        visit: impl FnMut(&Record<'_>) -> ControlFlow<B>,
     ) -> Result<Option<B>, Malformed> {
-        let inflated = self.inflate(inflater)?;
-        self.for_each_inflated(inflated, inflater, look)
+        let mode = self.decompress(decompressor)?;
+        self.for_each_decompressed(mode, decompressor, visit)
     }
 
     /// Decompresses and validates the records, replacing the decompressor's previous output, unless they are so large
     /// that they must be streamed.
-    pub(crate) fn inflate(&self, inflater: &mut Inflater) -> Result<Inflated, Malformed> {
-        match self.records_area(inflater, AT_ONCE) {
-            Err(Malformed::TooLarge { .. }) => Ok(Inflated::InPieces),
-            area => self.check_records(area?).map(|()| Inflated::AtOnce),
+    pub(crate) fn decompress(&self, decompressor: &mut Decompressor) -> Result<DecompressMode, Malformed> {
+        match self.records_area(decompressor, DECOMPRESS_CHUNK_LEN) {
+            Err(Malformed::TooLarge { .. }) => Ok(DecompressMode::Streamed),
+            area => self.check_records(area?).map(|()| DecompressMode::Buffered),
         }
     }
 
-    /// Like [`for_each_record`](Batch::for_each_record), but reuses the result of [`inflate`](Batch::inflate). It can
+    /// Like [`for_each_record`](Batch::for_each_record), but reuses the result of [`decompress`](Batch::decompress). It can
     /// be called repeatedly.
-    pub(crate) fn for_each_inflated<B>(
+    pub(crate) fn for_each_decompressed<B>(
         &self,
-        inflated: Inflated,
-        inflater: &mut Inflater,
-        mut look: impl FnMut(&Record<'_>) -> ControlFlow<B>,
+        mode: DecompressMode,
+        decompressor: &mut Decompressor,
+        mut visit: impl FnMut(&Record<'_>) -> ControlFlow<B>,
     ) -> Result<Option<B>, Malformed> {
-        let mut show = |mut records: RecordIter<'_>| records.try_for_each(|record| look(&record)).break_value();
-        if inflated == Inflated::AtOnce {
+        let mut visit_all = |mut records: RecordIter<'_>| records.try_for_each(|record| visit(&record)).break_value();
+        if mode == DecompressMode::Buffered {
             let is_plain = self.compression()? == Compression::None;
-            let area = if is_plain { self.records_bytes() } else { inflater.out.as_slice() };
-            return Ok(show(RecordIter::new(*self, area)));
+            let area = if is_plain { self.records_bytes() } else { decompressor.out.as_slice() };
+            return Ok(visit_all(RecordIter::new(*self, area)));
         }
         let mut stream = RecordStream::new(*self)?;
         while !stream.is_at_end() {
-            let count = stream.next(&mut inflater.out)?;
-            if let Some(found) = show(RecordIter::resume(*self, inflater.out.as_slice(), 0, count)) {
+            let count = stream.next(&mut decompressor.out)?;
+            if let Some(found) = visit_all(RecordIter::resume(*self, decompressor.out.as_slice(), 0, count)) {
                 return Ok(Some(found));
             }
         }
@@ -222,7 +222,7 @@ mod tests {
     fn lens(batch: &[u8]) -> Result<Vec<usize>, Malformed> {
         let mut lens = Vec::new();
         let batch = Batch::first(batch)?.unwrap();
-        batch.for_each_record(&mut Inflater::default(), |record| {
+        batch.for_each_record(&mut Decompressor::default(), |record| {
             assert_eq!((record.offset(), record.timestamp()), (lens.len() as i64, lens.len() as i64));
             lens.push(record.value().unwrap_or_default().len());
             ControlFlow::<()>::Continue(())
@@ -233,7 +233,11 @@ mod tests {
     #[test]
     fn streaming_yields_each_record_once_at_any_size() {
         for codec in CODECS.into_iter().filter(|codec| codec.is_supported()) {
-            for expected in [&[AT_ONCE + 5][..], &[10, AT_ONCE - 20, 3, 4 * AT_ONCE, 7], &[AT_ONCE / 3; 10]] {
+            for expected in [
+                &[DECOMPRESS_CHUNK_LEN + 5][..],
+                &[10, DECOMPRESS_CHUNK_LEN - 20, 3, 4 * DECOMPRESS_CHUNK_LEN, 7],
+                &[DECOMPRESS_CHUNK_LEN / 3; 10],
+            ] {
                 assert_eq!(lens(&batch(codec, expected)).as_deref(), Ok(expected), "{codec}");
             }
         }
@@ -244,10 +248,14 @@ mod tests {
         for codec in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             let batch = batch(codec, &[10_000; 400]);
             let mut stream = RecordStream::new(Batch::first(&batch).unwrap().unwrap()).unwrap();
-            let (mut out, mut count) = (InflateBuffer::default(), 0);
+            let (mut out, mut count) = (DecompressBuffer::default(), 0);
             while !stream.is_at_end() {
                 count += stream.next(&mut out).unwrap();
-                assert!(out.len() <= AT_ONCE && out.capacity() <= 2 * AT_ONCE, "{codec}: {}", out.capacity());
+                assert!(
+                    out.len() <= DECOMPRESS_CHUNK_LEN && out.capacity() <= 2 * DECOMPRESS_CHUNK_LEN,
+                    "{codec}: {}",
+                    out.capacity()
+                );
                 assert_eq!(stream.next_offset(), count as i64);
             }
             assert_eq!(count, 400);
@@ -260,12 +268,12 @@ mod tests {
         if !codec.is_supported() {
             return;
         }
-        let whole = batch(codec, &[AT_ONCE, 5]);
+        let whole = batch(codec, &[DECOMPRESS_CHUNK_LEN, 5]);
         let with_count = |count: i32| [&whole[..57], &count.to_be_bytes(), &whole[61..]].concat();
         assert_eq!(lens(&with_count(3)), Err(Malformed::MissingRecords { found: 2, count: 3 }));
         assert!(matches!(lens(&with_count(1)), Err(Malformed::TrailingBytes(_))));
         let mut zeros = whole[..61].to_vec();
-        compress::deflate(codec, None, &vec![0; 2 * AT_ONCE], &mut zeros).unwrap();
+        compress::compress(codec, None, &vec![0; 2 * DECOMPRESS_CHUNK_LEN], &mut zeros).unwrap();
         let size = i32::try_from(zeros.len() - 12).unwrap();
         zeros[8..12].copy_from_slice(&size.to_be_bytes());
         assert_eq!(lens(&zeros), Err(Malformed::BadRecord { index: 0 }));

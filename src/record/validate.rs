@@ -5,7 +5,7 @@
 
 use super::batch::Batch;
 use super::builder::{BatchBuilder, BatchFields, set_max_timestamp};
-use super::compress::Inflater;
+use super::compress::Decompressor;
 use super::header::{
     Attributes, BatchHeader, Compression, HEADER_LEN, LOG_OVERHEAD, MAGIC, MAGIC_OFFSET, SIZE_FIELD_MIN,
 };
@@ -16,7 +16,7 @@ use crate::types::{NO_TIMESTAMP, Timestamp, TimestampType};
 
 /// The topic settings that a batch is validated against.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rules {
+pub(crate) struct ValidationRules {
     /// Maximum batch size in bytes, both as received and as stored.
     pub(crate) max_message_bytes: usize,
     /// Whether every record needs a key.
@@ -34,17 +34,17 @@ pub(crate) struct Rules {
     /// The compression level, if the topic's codec has levels.
     pub(crate) level: Option<i32>,
     /// Maximum decompressed size of the records in bytes.
-    pub(crate) inflated_max: usize,
+    pub(crate) decompressed_max: usize,
     /// Whether transactional batches are allowed. The caller must then verify the transaction with the coordinator.
-    pub(crate) takes_transactional: bool,
+    pub(crate) allows_transactional: bool,
 }
 
-impl Rules {
+impl ValidationRules {
     /// Returns the rules of a topic with `config` at time `now`.
-    pub(crate) fn of(config: &TopicConfig, now: Timestamp) -> Self {
+    pub(crate) fn from_config(config: &TopicConfig, now: Timestamp) -> Self {
         let millis = |limit: std::time::Duration| Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
         let compression = config.get_compression_type();
-        Rules {
+        ValidationRules {
             max_message_bytes: config.get_max_message_bytes(),
             compacted: config.get_cleanup_policy().compacts(),
             timestamp_type: config.get_message_timestamp_type(),
@@ -56,20 +56,20 @@ impl Rules {
                 TopicCompression::Codec(codec) => config.get_compression_level(codec),
                 TopicCompression::Producer => None,
             },
-            inflated_max: config.inflated_max(),
-            takes_transactional: false,
+            decompressed_max: config.max_decompressed_bytes(),
+            allows_transactional: false,
         }
     }
 
-    fn accepts_size(&self, size: usize) -> Result<(), Rejection> {
+    fn check_size(&self, size: usize) -> Result<(), BatchRejection> {
         let limit = self.max_message_bytes;
-        if size <= limit { Ok(()) } else { Err(Rejection::TooLarge { size, limit }) }
+        if size <= limit { Ok(()) } else { Err(BatchRejection::TooLarge { size, limit }) }
     }
 
     fn timestamp_fault(&self, timestamp: Timestamp) -> Option<RecordFault> {
         match timestamp {
             NO_TIMESTAMP => None,
-            ..NO_TIMESTAMP => Some(RecordFault::Negative),
+            ..NO_TIMESTAMP => Some(RecordFault::NegativeTimestamp),
             _ if self.timestamp_type == TimestampType::LogAppendTime => None, // the broker overrides it
             _ if self.before_max < self.now.saturating_sub(timestamp) => Some(RecordFault::TooOld),
             _ if self.after_max < timestamp.saturating_sub(self.now) => Some(RecordFault::TooFarAhead),
@@ -80,13 +80,13 @@ impl Rules {
 
 /// The reason why a batch is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Rejection {
+pub(crate) enum BatchRejection {
     /// The bytes were corrupted in transit, so a retry can help. Kafka: `CORRUPT_MESSAGE`.
     Corrupt(Malformed),
     /// The bytes arrived intact but violate the format. Kafka: `INVALID_RECORD`.
     Malformed(Malformed),
     /// The batch is well formed, but clients may not send it. Kafka: `INVALID_RECORD`.
-    Refused(&'static str),
+    NotAllowed(&'static str),
     /// The batch uses an unsupported feature. Kafka: `UNSUPPORTED_FOR_MESSAGE_FORMAT` and others.
     Unsupported(&'static str),
     /// This build lacks the codec. Kafka: `UNSUPPORTED_COMPRESSION_TYPE`.
@@ -118,24 +118,24 @@ pub(crate) struct BadRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordFault {
     NoKey,
-    Negative,
+    NegativeTimestamp,
     TooOld,
     TooFarAhead,
-    Stamped,
+    LogAppendTimeFromClient,
 }
 
 impl RecordFault {
-    pub(crate) fn is_about_the_timestamp(self) -> bool {
+    pub(crate) fn is_timestamp_fault(self) -> bool {
         self != RecordFault::NoKey
     }
 
     pub(crate) fn reason(self) -> &'static str {
         match self {
             RecordFault::NoKey => "a compacted topic needs a key",
-            RecordFault::Negative => "it is negative, and not -1, which means no timestamp",
+            RecordFault::NegativeTimestamp => "it is negative, and not -1, which means no timestamp",
             RecordFault::TooOld => "it is older than message.timestamp.before.max.ms allows",
             RecordFault::TooFarAhead => "it is further in the future than message.timestamp.after.max.ms allows",
-            RecordFault::Stamped => "only the broker may set the timestamp type LogAppendTime",
+            RecordFault::LogAppendTimeFromClient => "only the broker may set the timestamp type LogAppendTime",
         }
     }
 }
@@ -154,13 +154,17 @@ const OLD_SIZE_FIELD_MIN: i32 = 14;
 /// epoch and the append time.
 ///
 /// No input can cause a panic, or use more memory than a small multiple of the limits in `rules`.
-pub(crate) fn validate(bytes: &mut [u8], rules: &Rules, inflater: &mut Inflater) -> Result<Option<Vec<u8>>, Rejection> {
+pub(crate) fn validate(
+    bytes: &mut [u8],
+    rules: &ValidationRules,
+    decompressor: &mut Decompressor,
+) -> Result<Option<Vec<u8>>, BatchRejection> {
     let batch = sole_batch(bytes, rules)?;
     let source = check_header(&batch, rules)?;
-    let area = batch.records_area(inflater, rules.inflated_max).map_err(area_rejection)?;
+    let area = batch.records_area(decompressor, rules.decompressed_max).map_err(area_rejection)?;
     // There is one record per offset, and this checks that the deltas increase and stay in range. So they are 0, 1, 2
     // and so on.
-    batch.check_records(area).map_err(Rejection::Malformed)?;
+    batch.check_records(area).map_err(BatchRejection::Malformed)?;
     let max_timestamp = check_each(&batch, area, rules)?;
     let target = rules.compression.target(source);
     if target != source {
@@ -171,64 +175,64 @@ pub(crate) fn validate(bytes: &mut [u8], rules: &Rules, inflater: &mut Inflater)
 }
 
 /// Parses `bytes` as exactly one batch with a valid CRC.
-fn sole_batch<'a>(bytes: &'a [u8], rules: &Rules) -> Result<Batch<'a>, Rejection> {
-    const NOT_ONE: Rejection = Rejection::Refused("it is not exactly one whole batch");
+fn sole_batch<'a>(bytes: &'a [u8], rules: &ValidationRules) -> Result<Batch<'a>, BatchRejection> {
+    const NOT_ONE: BatchRejection = BatchRejection::NotAllowed("it is not exactly one whole batch");
     let Some(size) = bytes.get(8..).and_then(|rest| rest.first_chunk()) else { return Err(NOT_ONE) };
     let size = i32::from_be_bytes(*size);
-    let bad_size = Err(Rejection::Corrupt(Malformed::BadSize(size)));
+    let bad_size = Err(BatchRejection::Corrupt(Malformed::BadSize(size)));
     match bytes.get(MAGIC_OFFSET).map(|magic| *magic as i8) {
         _ if size < OLD_SIZE_FIELD_MIN => return bad_size,
         None => return Err(NOT_ONE),
-        Some(0 | 1) => return Err(Rejection::Unsupported("batches in the formats before version 2")),
+        Some(0 | 1) => return Err(BatchRejection::Unsupported("batches in the formats before version 2")),
         Some(MAGIC) if size < SIZE_FIELD_MIN => return bad_size,
         Some(MAGIC) if bytes.len() != LOG_OVERHEAD + size as usize => return Err(NOT_ONE),
         Some(MAGIC) => {}
-        Some(magic) => return Err(Rejection::Corrupt(Malformed::BadMagic(magic))),
+        Some(magic) => return Err(BatchRejection::Corrupt(Malformed::BadMagic(magic))),
     }
-    rules.accepts_size(bytes.len())?;
-    let Some(header) = BatchHeader::of_whole(bytes) else { return Err(NOT_ONE) };
+    rules.check_size(bytes.len())?;
+    let Some(header) = BatchHeader::from_prefix_unchecked(bytes) else { return Err(NOT_ONE) };
     if header.base_offset.get() != 0 {
-        return Err(Rejection::Refused("its base offset is not 0: the broker assigns offsets"));
+        return Err(BatchRejection::NotAllowed("its base offset is not 0: the broker assigns offsets"));
     }
-    header.verify_crc(bytes).map_err(Rejection::Corrupt)?;
+    header.verify_crc(bytes).map_err(BatchRejection::Corrupt)?;
     // The CRC is valid, so any remaining error was made by the client and is not corruption.
-    Batch::first(bytes).map_err(Rejection::Malformed)?.ok_or(NOT_ONE)
+    Batch::first(bytes).map_err(BatchRejection::Malformed)?.ok_or(NOT_ONE)
 }
 
 /// Rejects header values that clients may not send. Returns the batch's codec.
-fn check_header(batch: &Batch<'_>, rules: &Rules) -> Result<Compression, Rejection> {
+fn check_header(batch: &Batch<'_>, rules: &ValidationRules) -> Result<Compression, BatchRejection> {
     let attributes = batch.attributes();
-    if attributes.bits() & !Attributes::OF_CLIENTS != 0 {
+    if attributes.bits() & !Attributes::CLIENT_BITS != 0 {
         let reason = if batch.is_control() {
             "only the broker may write control records"
         } else {
             "it has attribute bits that no client may set"
         };
-        return Err(Rejection::Refused(reason));
+        return Err(BatchRejection::NotAllowed(reason));
     }
-    let codec = attributes.compression().map_err(Rejection::Malformed)?;
+    let codec = attributes.compression().map_err(BatchRejection::Malformed)?;
     if batch.record_count() == 0 || batch.record_count().checked_sub(1) != Some(batch.last_offset_delta()) {
-        return Err(Rejection::Refused("it does not have a record for each of its offsets"));
+        return Err(BatchRejection::NotAllowed("it does not have a record for each of its offsets"));
     }
     if batch.producer_id().is_some() && (batch.base_sequence() < 0 || batch.producer_epoch() < 0) {
-        return Err(Rejection::Refused("it has a producer id, but no producer epoch or sequence number"));
+        return Err(BatchRejection::NotAllowed("it has a producer id, but no producer epoch or sequence number"));
     }
-    if batch.is_transactional() && !rules.takes_transactional {
-        return Err(Rejection::Unsupported("a batch of a transaction without its transactional.id"));
+    if batch.is_transactional() && !rules.allows_transactional {
+        return Err(BatchRejection::Unsupported("a batch of a transaction without its transactional.id"));
     }
     Ok(codec)
 }
 
-fn area_rejection(malformed: Malformed) -> Rejection {
+fn area_rejection(malformed: Malformed) -> BatchRejection {
     match malformed {
-        Malformed::UnsupportedCompression(codec) => Rejection::UnsupportedCompression(codec),
-        Malformed::BadCompression(_) => Rejection::Corrupt(malformed),
-        other => Rejection::Malformed(other),
+        Malformed::UnsupportedCompression(codec) => BatchRejection::UnsupportedCompression(codec),
+        Malformed::BadCompression(_) => BatchRejection::Corrupt(malformed),
+        other => BatchRejection::Malformed(other),
     }
 }
 
 /// Checks each record's key and timestamp against the topic's rules, and returns the largest timestamp.
-fn check_each(batch: &Batch<'_>, area: &[u8], rules: &Rules) -> Result<Timestamp, Rejection> {
+fn check_each(batch: &Batch<'_>, area: &[u8], rules: &ValidationRules) -> Result<Timestamp, BatchRejection> {
     let mut bad = Vec::new();
     let mut max_timestamp = NO_TIMESTAMP;
     // If the batch is marked `LogAppendTime`, Kafka validates its records by the batch's maximum timestamp.
@@ -236,7 +240,7 @@ fn check_each(batch: &Batch<'_>, area: &[u8], rules: &Rules) -> Result<Timestamp
     for (index, record) in RecordIter::with_create_time(*batch, area).enumerate() {
         let stamp_fault = stamp.and_then(|stamp| match rules.timestamp_type {
             TimestampType::CreateTime if stamp != NO_TIMESTAMP => rules.timestamp_fault(stamp),
-            _ => Some(RecordFault::Stamped),
+            _ => Some(RecordFault::LogAppendTimeFromClient),
         });
         let timestamp = record.timestamp();
         let no_key = (rules.compacted && record.key().is_none()).then_some(RecordFault::NoKey);
@@ -248,13 +252,18 @@ fn check_each(batch: &Batch<'_>, area: &[u8], rules: &Rules) -> Result<Timestamp
         }
         max_timestamp = max_timestamp.max(timestamp);
     }
-    if bad.is_empty() { Ok(max_timestamp) } else { Err(Rejection::Records(bad)) }
+    if bad.is_empty() { Ok(max_timestamp) } else { Err(BatchRejection::Records(bad)) }
 }
 
 /// Re-encodes the batch's records with the codec `target`.
-fn rebuild(batch: &Batch<'_>, area: &[u8], target: Compression, rules: &Rules) -> Result<Vec<u8>, Rejection> {
+fn rebuild(
+    batch: &Batch<'_>,
+    area: &[u8],
+    target: Compression,
+    rules: &ValidationRules,
+) -> Result<Vec<u8>, BatchRejection> {
     if target == Compression::None {
-        rules.accepts_size(HEADER_LEN + area.len())?; // check before copying
+        rules.check_size(HEADER_LEN + area.len())?; // check before copying
     }
     let mut builder = BatchBuilder::new();
     builder.begin(BatchFields {
@@ -268,9 +277,9 @@ fn rebuild(batch: &Batch<'_>, area: &[u8], target: Compression, rules: &Rules) -
         builder.push_record(delta, &record);
     }
     let rebuilt = builder.finish(target, rules.level).map_err(|malformed| match malformed {
-        Malformed::TooLarge { limit } => Rejection::TooLarge { size: HEADER_LEN + area.len(), limit },
+        Malformed::TooLarge { limit } => BatchRejection::TooLarge { size: HEADER_LEN + area.len(), limit },
         other => area_rejection(other),
     })?;
-    rules.accepts_size(rebuilt.len())?;
+    rules.check_size(rebuilt.len())?;
     Ok(rebuilt.to_vec())
 }

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
-use super::builder::{BatchFields, assign};
-use super::compress::deflate;
+use super::builder::{BatchFields, assign_offsets};
+use super::compress::compress;
 use super::header::ATTRIBUTES_OFFSET;
 use super::validate::{BadRecord, RecordFault};
 use super::*;
@@ -13,9 +13,9 @@ use crate::types::{Timestamp, TimestampType};
 const NOW: Timestamp = 1_700_000_000_000;
 const DAY: i64 = 86_400_000;
 
-fn rules() -> Rules {
-    Rules {
-        takes_transactional: false,
+fn rules() -> ValidationRules {
+    ValidationRules {
+        allows_transactional: false,
         max_message_bytes: 100_000,
         compacted: false,
         timestamp_type: TimestampType::CreateTime,
@@ -24,7 +24,7 @@ fn rules() -> Rules {
         now: NOW,
         compression: TopicCompression::Producer,
         level: None,
-        inflated_max: 1 << 20,
+        decompressed_max: 1 << 20,
     }
 }
 
@@ -58,18 +58,18 @@ fn patched<const N: usize>(position: usize, value: [u8; N]) -> Vec<u8> {
     bytes
 }
 
-fn run(bytes: &[u8], rules: &Rules) -> Result<Vec<u8>, Rejection> {
+fn run(bytes: &[u8], rules: &ValidationRules) -> Result<Vec<u8>, BatchRejection> {
     let mut bytes = bytes.to_vec();
-    let rebuilt = validate(&mut bytes, rules, &mut Inflater::default())?;
+    let rebuilt = validate(&mut bytes, rules, &mut Decompressor::default())?;
     Ok(rebuilt.unwrap_or(bytes))
 }
 
-fn rejection(bytes: &[u8]) -> Rejection {
+fn rejection(bytes: &[u8]) -> BatchRejection {
     run(bytes, &rules()).unwrap_err()
 }
 
-fn is_refused(bytes: &[u8]) -> bool {
-    matches!(rejection(bytes), Rejection::Refused(_))
+fn is_not_allowed(bytes: &[u8]) -> bool {
+    matches!(rejection(bytes), BatchRejection::NotAllowed(_))
 }
 
 fn supported() -> impl Iterator<Item = Compression> {
@@ -83,8 +83,8 @@ type Row = (i64, Timestamp, Option<Vec<u8>>, Option<Vec<u8>>, Vec<u8>);
 fn records(bytes: &[u8]) -> Vec<Row> {
     let batch = Batch::first(bytes).unwrap().unwrap();
     assert_eq!(batch.verify_crc(), Ok(()));
-    let mut inflater = Inflater::default();
-    let area = batch.records_area(&mut inflater, 1 << 20).unwrap();
+    let mut decompressor = Decompressor::default();
+    let area = batch.records_area(&mut decompressor, 1 << 20).unwrap();
     assert_eq!(batch.check_records(area), Ok(()));
     let owned = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
     let row = |record: Record<'_>| {
@@ -105,17 +105,17 @@ fn valid_producer_batch_is_stored_unchanged() {
 #[test]
 fn corruption_in_transit_is_rejected_as_corrupt() {
     let whole = batch(Compression::None);
-    for at in ATTRIBUTES_OFFSET - 4..whole.len() {
+    for position in ATTRIBUTES_OFFSET - 4..whole.len() {
         let mut bytes = whole.clone();
-        bytes[at] ^= 4;
-        assert!(matches!(rejection(&bytes), Rejection::Corrupt(Malformed::BadCrc { .. })), "byte {at}");
+        bytes[position] ^= 4;
+        assert!(matches!(rejection(&bytes), BatchRejection::Corrupt(Malformed::BadCrc { .. })), "byte {position}");
     }
     for size in [i32::MIN, -1, 0, 13, 48] {
-        assert_eq!(rejection(&patched(8, size.to_be_bytes())), Rejection::Corrupt(Malformed::BadSize(size)));
+        assert_eq!(rejection(&patched(8, size.to_be_bytes())), BatchRejection::Corrupt(Malformed::BadSize(size)));
     }
-    assert_eq!(rejection(&[0; 100]), Rejection::Corrupt(Malformed::BadSize(0)));
+    assert_eq!(rejection(&[0; 100]), BatchRejection::Corrupt(Malformed::BadSize(0)));
     for magic in [3, -1] {
-        let expected = Rejection::Corrupt(Malformed::BadMagic(magic));
+        let expected = BatchRejection::Corrupt(Malformed::BadMagic(magic));
         assert_eq!(rejection(&patched(16, magic.to_be_bytes())), expected);
     }
 }
@@ -123,29 +123,29 @@ fn corruption_in_transit_is_rejected_as_corrupt() {
 #[test]
 fn formats_before_version_2_are_unsupported() {
     for magic in [0, 1] {
-        assert!(matches!(rejection(&patched(16, i8::to_be_bytes(magic))), Rejection::Unsupported(_)));
+        assert!(matches!(rejection(&patched(16, i8::to_be_bytes(magic))), BatchRejection::Unsupported(_)));
     }
 }
 
 #[test]
 fn input_must_be_exactly_one_complete_batch() {
     let one = batch(Compression::None);
-    assert!(is_refused(b""));
+    assert!(is_not_allowed(b""));
     for len in [1, 11, 16, 17, 60, 61, one.len() - 1] {
-        assert!(is_refused(&one[..len]), "{len} bytes");
+        assert!(is_not_allowed(&one[..len]), "{len} bytes");
     }
-    assert!(is_refused(&[&one[..], &one].concat()));
-    assert!(is_refused(&[&one[..], b"x"].concat()));
+    assert!(is_not_allowed(&[&one[..], &one].concat()));
+    assert!(is_not_allowed(&[&one[..], b"x"].concat()));
 }
 
 #[test]
 fn batch_over_max_message_bytes_is_rejected() {
     for codec in supported() {
         let bytes = batch(codec);
-        let mut rules = Rules { max_message_bytes: bytes.len(), ..rules() };
+        let mut rules = ValidationRules { max_message_bytes: bytes.len(), ..rules() };
         assert!(run(&bytes, &rules).is_ok());
         rules.max_message_bytes -= 1;
-        let expected = Rejection::TooLarge { size: bytes.len(), limit: bytes.len() - 1 };
+        let expected = BatchRejection::TooLarge { size: bytes.len(), limit: bytes.len() - 1 };
         assert_eq!(run(&bytes, &rules), Err(expected), "{codec}");
     }
 }
@@ -157,30 +157,30 @@ fn batch_too_large_after_recompression_is_rejected() {
         let plain = batch(Compression::None).len();
         assert!(bytes.len() < plain);
         let compression = TopicCompression::Codec(Compression::None);
-        let rules = Rules { max_message_bytes: plain - 1, compression, ..rules() };
-        assert_eq!(run(&bytes, &rules), Err(Rejection::TooLarge { size: plain, limit: plain - 1 }), "{codec}");
+        let rules = ValidationRules { max_message_bytes: plain - 1, compression, ..rules() };
+        assert_eq!(run(&bytes, &rules), Err(BatchRejection::TooLarge { size: plain, limit: plain - 1 }), "{codec}");
         // Conversely, incompressible data grows when it is compressed.
         let mut noise = BatchBuilder::new();
         noise.push(NOW, Some(b"k"), None, std::iter::empty());
         let noise = noise.finish(Compression::None, None).unwrap().to_vec();
-        let rules = Rules { max_message_bytes: noise.len(), compression: codec.into(), ..rules };
-        assert!(matches!(run(&noise, &rules), Err(Rejection::TooLarge { .. })), "{codec}");
+        let rules = ValidationRules { max_message_bytes: noise.len(), compression: codec.into(), ..rules };
+        assert!(matches!(run(&noise, &rules), Err(BatchRejection::TooLarge { .. })), "{codec}");
     }
 }
 
 #[test]
 fn nonzero_base_offset_is_rejected() {
     let mut bytes = batch(Compression::None);
-    assign(&mut bytes, 1, 0);
-    assert!(is_refused(&bytes));
-    assign(&mut bytes, -1, 0);
-    assert!(is_refused(&bytes));
+    assign_offsets(&mut bytes, 1, 0);
+    assert!(is_not_allowed(&bytes));
+    assign_offsets(&mut bytes, -1, 0);
+    assert!(is_not_allowed(&bytes));
 }
 
 #[test]
 fn any_leader_epoch_is_accepted() {
     let mut bytes = batch(Compression::None);
-    assign(&mut bytes, 0, 77);
+    assign_offsets(&mut bytes, 0, 77);
     assert!(run(&bytes, &rules()).is_ok());
 }
 
@@ -189,41 +189,44 @@ fn record_count_must_equal_offset_count() {
     // The last offset delta is at 23, the number of records at 57.
     assert!(matches!(
         rejection(&patched(23, (-1_i32).to_be_bytes())),
-        Rejection::Malformed(Malformed::BadOffsets { .. })
+        BatchRejection::Malformed(Malformed::BadOffsets { .. })
     ));
-    assert!(is_refused(&patched(23, 5_i32.to_be_bytes())));
-    assert!(is_refused(&patched(23, 3_i32.to_be_bytes())));
-    assert!(is_refused(&patched(57, 0_i32.to_be_bytes())));
-    assert!(is_refused(&patched(57, 4_i32.to_be_bytes())));
-    assert_eq!(rejection(&patched(57, (-1_i32).to_be_bytes())), Rejection::Malformed(Malformed::BadRecordCount(-1)));
+    assert!(is_not_allowed(&patched(23, 5_i32.to_be_bytes())));
+    assert!(is_not_allowed(&patched(23, 3_i32.to_be_bytes())));
+    assert!(is_not_allowed(&patched(57, 0_i32.to_be_bytes())));
+    assert!(is_not_allowed(&patched(57, 4_i32.to_be_bytes())));
+    assert_eq!(
+        rejection(&patched(57, (-1_i32).to_be_bytes())),
+        BatchRejection::Malformed(Malformed::BadRecordCount(-1))
+    );
     let mut bytes = patched(23, i32::MAX.to_be_bytes());
     bytes[57..61].copy_from_slice(&i32::MIN.to_be_bytes());
     seal(&mut bytes);
     assert!(run(&bytes, &rules()).is_err());
     let empty = BatchBuilder::new().finish(Compression::None, None).unwrap().to_vec();
-    assert!(is_refused(&empty));
+    assert!(is_not_allowed(&empty));
 }
 
 #[test]
 fn attribute_bits_reserved_for_the_broker_are_rejected() {
     for bit in 5..16 {
-        assert!(is_refused(&patched(21, (1_u16 << bit).to_be_bytes())), "bit {bit}");
+        assert!(is_not_allowed(&patched(21, (1_u16 << bit).to_be_bytes())), "bit {bit}");
     }
     assert!(
-        matches!(rejection(&patched(21, 0x10_u16.to_be_bytes())), Rejection::Unsupported(what) if what.contains("transaction"))
+        matches!(rejection(&patched(21, 0x10_u16.to_be_bytes())), BatchRejection::Unsupported(what) if what.contains("transaction"))
     );
 }
 
 #[test]
 fn unknown_and_unsupported_codecs_are_rejected() {
     for codec in 5..8 {
-        let expected = Rejection::Malformed(Malformed::BadCodec(codec));
+        let expected = BatchRejection::Malformed(Malformed::BadCodec(codec));
         assert_eq!(rejection(&patched(22, [codec])), expected);
     }
     for codec in Compression::ALL.into_iter().filter(|codec| !codec.is_supported()) {
-        assert_eq!(rejection(&patched(22, [codec.id()])), Rejection::UnsupportedCompression(codec.id()));
-        let rules = Rules { compression: codec.into(), ..rules() };
-        let expected = Err(Rejection::UnsupportedCompression(codec.id()));
+        assert_eq!(rejection(&patched(22, [codec.id()])), BatchRejection::UnsupportedCompression(codec.id()));
+        let rules = ValidationRules { compression: codec.into(), ..rules() };
+        let expected = Err(BatchRejection::UnsupportedCompression(codec.id()));
         assert_eq!(run(&batch(Compression::None), &rules), expected);
     }
 }
@@ -237,14 +240,14 @@ fn a_producer_id_needs_an_epoch_and_a_sequence() {
         builder.set_producer(id, epoch, sequence);
         let bytes = builder.finish(Compression::None, None).unwrap().to_vec();
         assert_eq!(run(&bytes, &rules()).is_ok(), accepted, "{id} {epoch} {sequence}");
-        assert!(accepted || is_refused(&bytes));
+        assert!(accepted || is_not_allowed(&bytes));
     }
 }
 
 /// Returns a batch whose header declares five records, but whose body is `area`.
 fn with_area(codec: Compression, area: &[u8]) -> Vec<u8> {
     let mut bytes = batch(Compression::None)[..HEADER_LEN].to_vec();
-    deflate(codec, None, area, &mut bytes).unwrap();
+    compress(codec, None, area, &mut bytes).unwrap();
     bytes[22] = codec.id();
     let size = (bytes.len() - 12) as i32;
     bytes[8..12].copy_from_slice(&size.to_be_bytes());
@@ -258,12 +261,12 @@ fn malformed_records_are_rejected_with_every_codec() {
     let area = &plain[HEADER_LEN..];
     for codec in supported() {
         assert_eq!(records(&run(&with_area(codec, area), &rules()).unwrap()), records(&plain));
-        let is_malformed = |area: &[u8]| matches!(rejection(&with_area(codec, area)), Rejection::Malformed(_));
+        let is_malformed = |area: &[u8]| matches!(rejection(&with_area(codec, area)), BatchRejection::Malformed(_));
         assert!(is_malformed(&area[..area.len() - 1]), "fewer bytes, {codec}");
         assert!(is_malformed(&[area, b"\0"].concat()), "more bytes, {codec}");
         assert!(is_malformed(&area[..1]), "fewer records, {codec}");
         assert!(is_malformed(&[0xff; 30]), "unterminated length varint, {codec}");
-        for (at, byte, what) in [
+        for (position, byte, what) in [
             (0, area[0] + 2, "longer"),
             (0, area[0] - 2, "shorter"),
             (0, 0x01, "a negative length"),
@@ -272,7 +275,7 @@ fn malformed_records_are_rejected_with_every_codec() {
             (57, 0x01, "a negative number of headers"),
         ] {
             let mut area = area.to_vec();
-            area[at] = byte;
+            area[position] = byte;
             assert!(is_malformed(&area), "{what}, {codec}");
         }
         for delta in [0x01, 0x02, 0x7f] {
@@ -291,7 +294,7 @@ fn truncated_compressed_stream_is_rejected_as_corrupt() {
         let size = (bytes.len() - 12) as i32;
         bytes[8..12].copy_from_slice(&size.to_be_bytes());
         seal(&mut bytes);
-        assert_eq!(rejection(&bytes), Rejection::Corrupt(Malformed::BadCompression(codec)));
+        assert_eq!(rejection(&bytes), BatchRejection::Corrupt(Malformed::BadCompression(codec)));
     }
 }
 
@@ -299,11 +302,11 @@ fn truncated_compressed_stream_is_rejected_as_corrupt() {
 fn decompression_bomb_is_rejected_without_large_allocation() {
     for codec in supported().filter(|codec| *codec != Compression::None) {
         let bomb = with_area(codec, &vec![0; 2 << 20]);
-        let rules = Rules { inflated_max: 10_000, max_message_bytes: 1 << 20, ..rules() };
-        let mut inflater = Inflater::default();
-        let result = validate(&mut bomb.clone(), &rules, &mut inflater);
-        assert_eq!(result, Err(Rejection::Malformed(Malformed::TooLarge { limit: 10_000 })), "{codec}");
-        assert!(inflater.out.capacity() < 1 << 20, "{codec}");
+        let rules = ValidationRules { decompressed_max: 10_000, max_message_bytes: 1 << 20, ..rules() };
+        let mut decompressor = Decompressor::default();
+        let result = validate(&mut bomb.clone(), &rules, &mut decompressor);
+        assert_eq!(result, Err(BatchRejection::Malformed(Malformed::TooLarge { limit: 10_000 })), "{codec}");
+        assert!(decompressor.out.capacity() < 1 << 20, "{codec}");
     }
 }
 
@@ -316,10 +319,12 @@ fn rows(rows: &[(Option<&str>, Timestamp)]) -> Vec<u8> {
     builder.finish(Compression::None, None).unwrap().to_vec()
 }
 
-fn bad(result: Result<Vec<u8>, Rejection>) -> Vec<(usize, RecordFault)> {
+fn bad(result: Result<Vec<u8>, BatchRejection>) -> Vec<(usize, RecordFault)> {
     match result {
         Ok(_) => Vec::new(),
-        Err(Rejection::Records(bad)) => bad.into_iter().map(|BadRecord { index, fault, .. }| (index, fault)).collect(),
+        Err(BatchRejection::Records(bad)) => {
+            bad.into_iter().map(|BadRecord { index, fault, .. }| (index, fault)).collect()
+        }
         Err(other) => panic!("{other:?}"),
     }
 }
@@ -327,7 +332,7 @@ fn bad(result: Result<Vec<u8>, Rejection>) -> Vec<(usize, RecordFault)> {
 #[test]
 fn compacted_topic_reports_every_record_without_key() {
     let bytes = rows(&[(None, NOW), (Some("k"), NOW), (Some(""), NOW), (None, NOW)]);
-    let compacted = Rules { compacted: true, ..rules() };
+    let compacted = ValidationRules { compacted: true, ..rules() };
     assert_eq!(bad(run(&bytes, &compacted)), [(0, RecordFault::NoKey), (3, RecordFault::NoKey)]);
     assert_eq!(bad(run(&bytes, &rules())), []);
 }
@@ -339,19 +344,19 @@ fn out_of_range_timestamps_are_reported() {
     let expected = [
         (1, RecordFault::TooOld),
         (3, RecordFault::TooFarAhead),
-        (5, RecordFault::Negative),
-        (6, RecordFault::Negative),
+        (5, RecordFault::NegativeTimestamp),
+        (6, RecordFault::NegativeTimestamp),
         (7, RecordFault::TooFarAhead),
         (8, RecordFault::TooOld),
     ];
     assert_eq!(bad(run(&bytes, &rules())), expected);
-    let unbounded = Rules { before_max: i64::MAX, after_max: i64::MAX, ..rules() };
-    let expected = [(5, RecordFault::Negative), (6, RecordFault::Negative)];
+    let unbounded = ValidationRules { before_max: i64::MAX, after_max: i64::MAX, ..rules() };
+    let expected = [(5, RecordFault::NegativeTimestamp), (6, RecordFault::NegativeTimestamp)];
     assert_eq!(bad(run(&bytes, &unbounded)), expected);
-    let stamped = Rules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
+    let stamped = ValidationRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
     assert_eq!(bad(run(&bytes, &stamped)), expected, "with LogAppendTime, the timestamp range is not checked");
     let both = rows(&[(None, 5), (None, NOW)]);
-    let compacted = Rules { compacted: true, ..rules() };
+    let compacted = ValidationRules { compacted: true, ..rules() };
     assert_eq!(bad(run(&both, &compacted)).len(), 2, "each record should be reported once");
 }
 
@@ -359,14 +364,17 @@ fn out_of_range_timestamps_are_reported() {
 fn client_supplied_log_append_time_is_rejected_or_reset() {
     let mut bytes = rows(&[(Some("k"), NOW), (Some("k"), NOW - 5)]);
     stamp_log_append_time(&mut bytes, NOW - 7);
-    let stamped = Rules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
-    assert_eq!(bad(run(&bytes, &stamped)), [(0, RecordFault::Stamped), (1, RecordFault::Stamped)]);
+    let stamped = ValidationRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
+    assert_eq!(
+        bad(run(&bytes, &stamped)),
+        [(0, RecordFault::LogAppendTimeFromClient), (1, RecordFault::LogAppendTimeFromClient)]
+    );
     // Like Kafka, a `CreateTime` topic uses the records' own timestamps and resets the timestamp type.
     let accepted = run(&bytes, &rules()).unwrap();
     let batch = Batch::first(&accepted).unwrap().unwrap();
     assert_eq!((batch.timestamp_type(), batch.max_timestamp()), (TimestampType::CreateTime, NOW));
     assert_eq!(records(&accepted).iter().map(|row| row.1).collect::<Vec<_>>(), [NOW, NOW - 5]);
-    for (stamp, fault) in [(-1, RecordFault::Stamped), (5, RecordFault::TooOld)] {
+    for (stamp, fault) in [(-1, RecordFault::LogAppendTimeFromClient), (5, RecordFault::TooOld)] {
         stamp_log_append_time(&mut bytes, stamp);
         assert_eq!(bad(run(&bytes, &rules())), [(0, fault), (1, fault)]);
     }
@@ -375,7 +383,7 @@ fn client_supplied_log_append_time_is_rejected_or_reset() {
 #[test]
 fn rejection_lists_at_most_100_records() {
     let bytes = rows(&vec![(None, NOW); 10_000]);
-    let compacted = Rules { compacted: true, ..rules() };
+    let compacted = ValidationRules { compacted: true, ..rules() };
     assert_eq!(bad(run(&bytes, &compacted)).len(), 100);
 }
 
@@ -399,7 +407,7 @@ fn batch_is_recompressed_with_topic_codec() {
             builder.push(NOW - number % 7, Some(b"k"), Some(&[7; 100]), [("h", None)].into_iter());
         }
         let bytes = builder.finish(source, None).unwrap().to_vec();
-        let rules = Rules { compression: target.into(), level: Some(1), ..rules() };
+        let rules = ValidationRules { compression: target.into(), level: Some(1), ..rules() };
         let stored = run(&bytes, &rules).unwrap();
         let batch = Batch::first(&stored).unwrap().unwrap();
         assert_eq!(batch.compression(), Ok(target));
@@ -421,10 +429,10 @@ fn validation_rules_follow_topic_config() {
         .message_timestamp_after_max(Duration::from_millis(6))
         .compression_type(Compression::Zstd)
         .compression_zstd_level(7);
-    let rules = Rules::of(&config, 8);
+    let rules = ValidationRules::from_config(&config, 8);
     assert_eq!((rules.max_message_bytes, rules.compacted, rules.now), (777, true, 8));
     assert_eq!((rules.before_max, rules.after_max, rules.level), (5, 6, Some(7)));
-    assert_eq!(Rules::of(&TopicConfig::new(), 0).before_max, i64::MAX);
+    assert_eq!(ValidationRules::from_config(&TopicConfig::new(), 0).before_max, i64::MAX);
 }
 
 proptest! {
@@ -440,16 +448,16 @@ proptest! {
     ) {
         let codec = Compression::from_id(codec).filter(|codec| codec.is_supported()).unwrap_or(Compression::None);
         let mut bytes = builder(count).finish(codec, None).unwrap().to_vec();
-        for (at, byte) in edits {
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
+        for (position, byte) in edits {
+            let position = position.index(bytes.len());
+            bytes[position] = byte;
         }
         if sealed {
             seal(&mut bytes);
         }
         let target = target.and_then(Compression::from_id).filter(|codec| codec.is_supported());
         let compression = target.map_or(TopicCompression::Producer, TopicCompression::Codec);
-        let rules = Rules { compression, compacted, ..rules() };
+        let rules = ValidationRules { compression, compacted, ..rules() };
         if let Ok(stored) = run(&bytes, &rules) {
             let batch = Batch::first(&stored).unwrap().unwrap();
             prop_assert_eq!(batch.size(), stored.len());

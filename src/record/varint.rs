@@ -49,19 +49,19 @@ pub(crate) fn read_varlong(input: &mut &[u8]) -> Result<i64, Malformed> {
 ///
 /// It branches on the length instead of computing it. Adjacent records have varints of the same lengths, so the CPU
 /// predicts where the next one starts instead of waiting for the data.
-pub(super) struct ShortReader {
+pub(super) struct FastVarintReader {
     /// The bytes from `position` onward, least significant first.
     word: u64,
     /// The position of the next varint.
     pub(super) position: usize,
 }
 
-impl ShortReader {
+impl FastVarintReader {
     /// Loads the word at `position`, or returns `None` if fewer than eight bytes remain.
     #[inline(always)]
     pub(super) fn new(bytes: &[u8], position: usize) -> Option<Self> {
         let word = bytes.get(position..)?.first_chunk()?;
-        Some(ShortReader { word: u64::from_le_bytes(*word), position })
+        Some(FastVarintReader { word: u64::from_le_bytes(*word), position })
     }
 
     /// Reads the next varint, or returns `None` if it takes more than two bytes.

@@ -31,17 +31,17 @@ impl ScheduleStats {
 pub(super) struct ScheduleCounts {
     pub(super) sent: AtomicU64,
     pub(super) without_topic: AtomicU64,
-    pub(super) refused: AtomicU64,
-    pub(super) put_off: AtomicU64,
+    pub(super) rejected: AtomicU64,
+    pub(super) deferred: AtomicU64,
     pub(super) unreadable: AtomicU64,
 }
 
 impl ScheduleCounts {
-    pub(super) fn read(&self) -> ScheduleStats {
-        let [sent, without_topic, refused, put_off, unreadable] =
-            [&self.sent, &self.without_topic, &self.refused, &self.put_off, &self.unreadable]
+    pub(super) fn snapshot(&self) -> ScheduleStats {
+        let [sent, without_topic, rejected, deferred, unreadable] =
+            [&self.sent, &self.without_topic, &self.rejected, &self.deferred, &self.unreadable]
                 .map(|count| count.load(Ordering::Relaxed));
-        ScheduleStats { sent, without_topic, refused, put_off, unreadable }
+        ScheduleStats { sent, without_topic, refused: rejected, put_off: deferred, unreadable }
     }
 }
 

@@ -17,9 +17,9 @@ pub(super) type SlotEnds = BTreeMap<i32, Offset>;
 
 /// For each deleted topic, the end offsets of the slots at its most recent deletion.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Deletions(HashMap<String, SlotEnds>);
+pub(super) struct TopicDeletions(HashMap<String, SlotEnds>);
 
-impl Deletions {
+impl TopicDeletions {
     /// Loads the deletions from the commits of the schedule's group.
     pub(super) fn load(offsets: &[GroupOffset]) -> Self {
         let parse_end = |text: &str| {
@@ -31,7 +31,7 @@ impl Deletions {
             let ends = offset.committed.as_ref()?.metadata().split(' ').filter_map(parse_end);
             Some((topic.to_owned(), ends.collect()))
         };
-        Deletions(offsets.iter().filter_map(parse).collect())
+        TopicDeletions(offsets.iter().filter_map(parse).collect())
     }
 
     /// Returns whether the entry at `offset` of `slot` was scheduled for a topic that has been deleted since.
@@ -43,7 +43,7 @@ impl Deletions {
     pub(super) fn insert(&mut self, topic: &str, ends: SlotEnds) -> (TopicPartition, Offset, String) {
         let text: Vec<_> = ends.iter().map(|(slot, end)| format!("{slot}={end}")).collect();
         self.0.insert(topic.to_owned(), ends);
-        (key(topic), 0, text.join(" "))
+        (commit_key(topic), 0, text.join(" "))
     }
 
     /// Lowers the end offsets that lie past the end of a truncated slot, because new entries will reuse those offsets.
@@ -63,10 +63,10 @@ impl Deletions {
     /// Removes the deletions whose entries have all been deleted, and returns the keys of their commits.
     pub(super) fn prune(&mut self, log_start: impl Fn(i32) -> Option<Offset>) -> Vec<TopicPartition> {
         let is_past = |(slot, end): (&i32, &Offset)| log_start(*slot).is_some_and(|start| *end <= start);
-        self.0.extract_if(|_, ends| ends.iter().all(is_past)).map(|(topic, _)| key(&topic)).collect()
+        self.0.extract_if(|_, ends| ends.iter().all(is_past)).map(|(topic, _)| commit_key(&topic)).collect()
     }
 }
 
-fn key(topic: &str) -> TopicPartition {
+fn commit_key(topic: &str) -> TopicPartition {
     TopicPartition::new(format!("{KEY_PREFIX}{topic}"), 0)
 }

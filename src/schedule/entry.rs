@@ -28,7 +28,7 @@ const CANCELLED: &str = "__schedule.cancelled";
 pub(super) type HeaderList<'a> = Vec<(&'a str, Option<Cow<'a, [u8]>>)>;
 
 /// The decoded headers of a scheduled record.
-pub(super) struct Scheduled<'a> {
+pub(super) struct ScheduledEntry<'a> {
     pub(super) topic: &'a str,
     pub(super) partition: Option<i32>,
     pub(super) durability: Durability,
@@ -38,7 +38,7 @@ pub(super) struct Scheduled<'a> {
 }
 
 /// Returns the headers with which a new scheduled record is stored.
-pub(super) fn headers_of<'a>(record: &ProducerRecord<'a>, partition: Option<i32>) -> HeaderList<'a> {
+pub(super) fn headers_for_new_entry<'a>(record: &ProducerRecord<'a>, partition: Option<i32>) -> HeaderList<'a> {
     let text = |text: String| Some(Cow::Owned(text.into_bytes()));
     let mut headers: HeaderList<'a> = vec![(TOPIC, Some(Cow::Borrowed(record.get_topic().as_bytes())))];
     headers.extend(partition.map(|partition| (PARTITION, text(partition.to_string()))));
@@ -56,12 +56,12 @@ const INTERVAL: &[u8] = b"interval";
 const FSYNC: &[u8] = b"fsync";
 
 /// Returns the headers of an entry that cancels the record `id`.
-pub(super) fn cancellation(id: ScheduledId) -> HeaderList<'static> {
+pub(super) fn cancellation_headers(id: ScheduledId) -> HeaderList<'static> {
     vec![(CANCELLED, Some(Cow::Owned(id.to_string().into_bytes())))]
 }
 
 /// Returns the headers for moving an entry to a new offset. The first move of a record adds its id.
-pub(super) fn headers_moved<'a>(entry: &Record<'a>, slot: i32) -> HeaderList<'a> {
+pub(super) fn headers_for_moved_entry<'a>(entry: &Record<'a>, slot: i32) -> HeaderList<'a> {
     let mut headers: HeaderList<'a> = headers(entry).map(|(name, value)| (name, value.map(Cow::Borrowed))).collect();
     let has_id = headers.iter().any(|(name, _)| *name == ID || *name == CANCELLED);
     if !has_id {
@@ -72,12 +72,14 @@ pub(super) fn headers_moved<'a>(entry: &Record<'a>, slot: i32) -> HeaderList<'a>
 }
 
 /// Returns the headers as the borrowed pairs that a batch builder takes.
-pub(super) fn borrowed<'a>(headers: &'a HeaderList<'_>) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone {
+pub(super) fn borrow_headers<'a>(
+    headers: &'a HeaderList<'_>,
+) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone {
     headers.iter().map(|(name, value)| (*name, value.as_deref()))
 }
 
 /// Returns the id of the record that `entry` cancels, or `None` if it is not a cancellation.
-pub(super) fn cancelled(entry: &Record<'_>) -> Option<ScheduledId> {
+pub(super) fn cancelled_id(entry: &Record<'_>) -> Option<ScheduledId> {
     let (name, value) = headers(entry).next()?;
     if name == CANCELLED { ScheduledId::parse(str::from_utf8(value?).ok()?) } else { None }
 }
@@ -88,12 +90,12 @@ pub(super) fn topic_of<'a>(entry: &Record<'a>) -> Option<&'a str> {
     if name == TOPIC { str::from_utf8(value?).ok() } else { None }
 }
 
-impl<'a> Scheduled<'a> {
+impl<'a> ScheduledEntry<'a> {
     /// Decodes `entry`, which is stored in partition `slot`. Returns `None` if it is not a valid scheduled record.
-    pub(super) fn read(entry: &Record<'a>, slot: i32) -> Option<Self> {
+    pub(super) fn decode(entry: &Record<'a>, slot: i32) -> Option<Self> {
         let id = ScheduledId::new(entry.timestamp(), slot, entry.offset());
         let mut scheduled =
-            Scheduled { topic: "", partition: None, durability: Durability::Os, id, headers: Vec::new() };
+            ScheduledEntry { topic: "", partition: None, durability: Durability::Os, id, headers: Vec::new() };
         for (name, value) in headers(entry) {
             let text = || str::from_utf8(value.unwrap_or_default()).ok();
             match name {
@@ -116,7 +118,7 @@ fn headers<'a>(entry: &Record<'a>) -> impl Iterator<Item = (&'a str, Option<&'a 
 
 /// Returns whether `entry` can be the original entry of the record `id`: it has the id's due time and is not a
 /// cancellation.
-pub(super) fn is_first_place_of(entry: &Record<'_>, id: ScheduledId) -> bool {
+pub(super) fn is_original_entry(entry: &Record<'_>, id: ScheduledId) -> bool {
     let at: Timestamp = entry.timestamp();
     at == id.at() && headers(entry).next().is_some_and(|(name, _)| name == TOPIC)
 }

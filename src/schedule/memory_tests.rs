@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::schedule::settings;
+use super::schedule::topic_config;
 use crate::broker::Broker;
 use crate::client::ProducerRecord;
 use crate::config::{BrokerConfig, ProducerConfig, TopicConfig};
@@ -10,14 +10,14 @@ use crate::simulation::{Background, SimulatedDisk};
 use crate::topic::SCHEDULE_TOPIC;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
-fn turn(broker: &Broker) {
+fn run_timers(broker: &Broker) {
     for _ in 0..200 {
         Background::of(broker).run_timers();
     }
 }
 
 /// Returns the timestamps of all records in topic `t`.
-fn sent(broker: &Broker) -> Vec<Timestamp> {
+fn sent_timestamps(broker: &Broker) -> Vec<Timestamp> {
     let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
     let (mut offset, mut found): (Offset, _) = (0, Vec::new());
     while offset < partition.high_watermark().unwrap() {
@@ -44,27 +44,27 @@ fn hour_larger_than_the_memory_limit_is_sent_in_order() {
             (at, ack.wait().unwrap())
         };
         let ids: Vec<_> = (0..COUNT).map(add).collect();
-        turn(&broker);
+        run_timers(&broker);
         let (cancelled, kept): (Vec<_>, Vec<_>) = ids.into_iter().partition(|(at, _)| at % 10 == 0);
         assert!(cancelled.iter().all(|(_, id)| broker.cancel_scheduled(*id).unwrap()));
         drop(producer);
         if is_reopened {
-            assert_eq!(*broker.topic(SCHEDULE_TOPIC).unwrap().config(), settings());
+            assert_eq!(*broker.topic(SCHEDULE_TOPIC).unwrap().config(), topic_config());
             broker.close().unwrap();
             broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
             assert_eq!(
                 *broker.topic(SCHEDULE_TOPIC).unwrap().config(),
-                settings(),
+                topic_config(),
                 "the settings are unchanged after reopening"
             );
             broker.engine().schedule.limit_memory(150);
         }
         disk.clock().advance(Duration::from_millis(1500));
-        turn(&broker);
+        run_timers(&broker);
         disk.clock().advance(Duration::from_secs(2));
-        turn(&broker);
+        run_timers(&broker);
         let mut expected: Vec<_> = kept.into_iter().map(|(at, _)| at).collect();
         expected.sort_unstable();
-        assert_eq!(sent(&broker), expected);
+        assert_eq!(sent_timestamps(&broker), expected);
     }
 }

@@ -51,5 +51,5 @@ pub use ack::ScheduleAck;
 pub use counts::ScheduleStats;
 pub use id::ScheduledId;
 pub(crate) use overdue::Overdue;
-pub(crate) use read_only::{recorded_overdue, recorded_overdue_records};
+pub(crate) use read_only::{read_overdue_counts, read_overdue_records};
 pub(crate) use schedule::Schedule;

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use uuid::Uuid;
 
-use super::entry::{Scheduled, cancelled};
+use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
-use super::progress::{Key, Progress};
+use super::progress::{EntryKey, WheelProgress};
 use super::schedule::Schedule;
-use super::slot::{end_of, hour_of, pending_slots, slot_of};
-use super::wheel::done_with;
+use super::slot::{end_of_hour, hour_of, pending_slots, slot_of};
+use super::wheel::processed_end;
 use crate::error::{ErrorKind, Result};
 use crate::log::Records;
 use crate::record::Record;
@@ -44,9 +44,9 @@ impl Overdue {
 #[derive(Debug)]
 pub(super) struct OverdueIndex {
     /// The progress that the wheel last reported.
-    progress: Progress,
+    progress: WheelProgress,
     /// The slot and offset of each entry that the wheel has processed and that `progress` does not cover yet.
-    settled: HashSet<(i32, Offset)>,
+    processed: HashSet<(i32, Offset)>,
     /// Batches that were appended to their topics and may not be visible yet, with their end offsets.
     appended: Vec<(Arc<Partition>, Offset, Overdue)>,
     slots: HashMap<i32, SlotCounts>,
@@ -75,24 +75,24 @@ struct TopicCounts {
 }
 
 impl OverdueIndex {
-    pub(super) fn new(progress: Progress) -> Self {
-        OverdueIndex { progress, settled: HashSet::new(), appended: Vec::new(), slots: HashMap::new() }
+    pub(super) fn new(progress: WheelProgress) -> Self {
+        OverdueIndex { progress, processed: HashSet::new(), appended: Vec::new(), slots: HashMap::new() }
     }
 
     /// Records the wheel's progress. All entries that it covers are durable at their destination.
-    pub(super) fn advance(&mut self, progress: Progress) {
+    pub(super) fn advance(&mut self, progress: WheelProgress) {
         if progress.hour != self.progress.hour {
             self.slots.remove(&slot_of(self.progress.hour));
         }
         self.progress = progress;
-        self.settled.clear();
+        self.processed.clear();
         self.appended.clear();
     }
 
     /// Stops counting entries of `slot`. `topic` is the id of their topic, if they were counted for one.
-    pub(super) fn settle(&mut self, slot: i32, keys: &[Key], topic: Option<Uuid>) {
+    pub(super) fn mark_processed(&mut self, slot: i32, keys: &[EntryKey], topic: Option<Uuid>) {
         for &(time, offset) in keys {
-            if self.settled.insert((slot, offset))
+            if self.processed.insert((slot, offset))
                 && let Some(topic) = topic
                 && let Some(counts) = self.slots.get_mut(&slot)
                 && offset < counts.read_to
@@ -104,8 +104,8 @@ impl OverdueIndex {
     }
 
     /// Stops counting entries in `slot`, and counts them as appended until `partition` is visible up to `end`.
-    pub(super) fn settle_appended(&mut self, slot: i32, keys: &[Key], partition: &Arc<Partition>, end: Offset) {
-        self.settle(slot, keys, Some(partition.topic_id()));
+    pub(super) fn mark_appended(&mut self, slot: i32, keys: &[EntryKey], partition: &Arc<Partition>, end: Offset) {
+        self.mark_processed(slot, keys, Some(partition.topic_id()));
         let mut batch = Overdue::default();
         for (time, _) in keys {
             batch.add(1, *time);
@@ -132,14 +132,19 @@ impl OverdueIndex {
             return Ok(true);
         }
         let counts =
-            self.slots.entry(number).or_insert_with(|| SlotCounts::new(start.max(done_with(schedule, slot)), now));
+            self.slots.entry(number).or_insert_with(|| SlotCounts::new(start.max(processed_end(schedule, slot)), now));
         counts.count_until(now);
         let from = counts.read_to.max(start);
         if from < end {
-            let entries = read_past_damage(slot, from)?;
+            let entries = read_skipping_corruption(slot, from)?;
             for entry in &entries {
                 let is_sent = progress.is_some_and(|progress| progress.covers((entry.timestamp(), entry.offset())));
-                counts.read(schedule, &entry, number, is_sent || self.settled.contains(&(number, entry.offset())));
+                counts.count_entry(
+                    schedule,
+                    &entry,
+                    number,
+                    is_sent || self.processed.contains(&(number, entry.offset())),
+                );
             }
             counts.read_to = entries.next_offset().max(from + 1);
         }
@@ -178,7 +183,13 @@ impl OverdueIndex {
 
 impl SlotCounts {
     fn new(start: Offset, now: Timestamp) -> Self {
-        SlotCounts { start, read_to: start, counted_until: now, horizon: end_of(hour_of(now)), ..SlotCounts::default() }
+        SlotCounts {
+            start,
+            read_to: start,
+            counted_until: now,
+            horizon: end_of_hour(hour_of(now)),
+            ..SlotCounts::default()
+        }
     }
 
     /// Returns false if the clock has left the counted time range, or if counted entries may have moved to another
@@ -188,18 +199,18 @@ impl SlotCounts {
         (self.counted_until..=self.horizon).contains(&now) && (start <= self.start || is_empty)
     }
 
-    fn read(&mut self, schedule: &Schedule, entry: &Record<'_>, slot: i32, is_settled: bool) {
+    fn count_entry(&mut self, schedule: &Schedule, entry: &Record<'_>, slot: i32, is_processed: bool) {
         if self.horizon < entry.timestamp() {
             return;
         }
-        if let Some(id) = cancelled(entry) {
+        if let Some(id) = cancelled_id(entry) {
             let is_new = self.cancelled.insert(id);
             self.upcoming.remove(&id);
             self.is_stale |= is_new && id.at() <= self.counted_until;
-        } else if !is_settled
-            && let Some(scheduled) = Scheduled::read(entry, slot)
+        } else if !is_processed
+            && let Some(scheduled) = ScheduledEntry::decode(entry, slot)
             && !self.cancelled.contains(&scheduled.id)
-            && let Ok(topic) = schedule.target(scheduled.topic, slot, entry.offset())
+            && let Ok(topic) = schedule.target_topic(scheduled.topic, slot, entry.offset())
         {
             self.insert(scheduled.id, topic.id());
         }
@@ -262,7 +273,7 @@ impl Schedule {
 
 /// Reads entries starting at `offset`. Corrupt entries are logged. Corrupt and deleted entries yield an empty result
 /// whose next offset skips them.
-pub(super) fn read_past_damage(slot: &Partition, offset: Offset) -> Result<Records> {
+pub(super) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Result<Records> {
     slot.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).or_else(|error| {
         match error.kind() {
             ErrorKind::CorruptRecord { offset, .. } => {

@@ -4,35 +4,35 @@ use super::slot::Hour;
 use crate::types::{Offset, Timestamp};
 
 /// The due time and offset of an entry, which determine the order in which an hour's entries are sent.
-pub(super) type Key = (Timestamp, Offset);
+pub(super) type EntryKey = (Timestamp, Offset);
 
 /// The wheel's progress within one hour. Entries that were added in time are sent in order of due time. Entries that
 /// were added after the wheel had passed their due time are sent in offset order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Progress {
+pub(super) struct WheelProgress {
     pub(super) hour: Hour,
     /// Among the entries below offset `late`, those that sort before this key were sent.
-    pub(super) sent: Key,
+    pub(super) sent: EntryKey,
     pub(super) late: Offset,
     /// All entries below this offset were sent or moved to another slot.
     pub(super) moved: Offset,
 }
 
-impl Progress {
+impl WheelProgress {
     /// Returns the progress of an hour in which nothing has been sent.
-    pub(super) fn begin(hour: Hour) -> Self {
-        Progress { hour, sent: (Timestamp::MIN, 0), late: 0, moved: 0 }
+    pub(super) fn start_of(hour: Hour) -> Self {
+        WheelProgress { hour, sent: (Timestamp::MIN, 0), late: 0, moved: 0 }
     }
 
     /// Returns whether the entry with this key was already sent or moved.
-    pub(super) fn covers(&self, key: Key) -> bool {
+    pub(super) fn covers(&self, key: EntryKey) -> bool {
         let (_, offset) = key;
         offset < self.moved || (offset < self.late && key < self.sent)
     }
 
     /// Formats the progress as commit metadata. `late` is stored as the committed offset.
     pub(super) fn to_text(self) -> String {
-        let Progress { hour, sent: (time, offset), moved, .. } = self;
+        let WheelProgress { hour, sent: (time, offset), moved, .. } = self;
         format!("hour={hour} time={time} offset={offset} moved={moved}")
     }
 
@@ -40,7 +40,7 @@ impl Progress {
         let mut parts = text.split(' ');
         let mut number = |name| parts.next()?.strip_prefix(name)?.strip_prefix('=')?.parse().ok();
         let hour = number("hour")?;
-        Some(Progress { hour, sent: (number("time")?, number("offset")?), late, moved: number("moved")? })
+        Some(WheelProgress { hour, sent: (number("time")?, number("offset")?), late, moved: number("moved")? })
     }
 }
 
@@ -50,18 +50,18 @@ mod tests {
 
     #[test]
     fn progress_round_trips_through_commit_metadata() {
-        let begun = Progress::begin(485_000);
-        for progress in [begun, Progress { sent: (1_746_000_000_000, 17), late: 23, moved: 5, ..begun }] {
-            assert_eq!(Progress::from_text(&progress.to_text(), progress.late), Some(progress));
+        let initial = WheelProgress::start_of(485_000);
+        for progress in [initial, WheelProgress { sent: (1_746_000_000_000, 17), late: 23, moved: 5, ..initial }] {
+            assert_eq!(WheelProgress::from_text(&progress.to_text(), progress.late), Some(progress));
         }
         for text in ["", "hour=1", "hour=1 time=2 offset=3", "hour=1 time=2 offset=x moved=4", "a note of mine"] {
-            assert_eq!(Progress::from_text(text, 0), None, "{text}");
+            assert_eq!(WheelProgress::from_text(text, 0), None, "{text}");
         }
     }
 
     #[test]
     fn late_entries_are_not_covered_by_progress() {
-        let progress = Progress { sent: (100, 7), late: 20, moved: 3, ..Progress::begin(0) };
+        let progress = WheelProgress { sent: (100, 7), late: 20, moved: 3, ..WheelProgress::start_of(0) };
         assert!(progress.covers((100, 6)) && progress.covers((99, 19)) && progress.covers((500, 2)));
         assert!(!progress.covers((100, 7)) && !progress.covers((101, 5)) && !progress.covers((99, 20)));
     }

@@ -2,38 +2,38 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::deletions::Deletions;
-use super::entry::{Scheduled, cancelled};
+use super::deletions::TopicDeletions;
+use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
-use super::overdue::{Overdue, read_past_damage};
-use super::progress::Progress;
+use super::overdue::{Overdue, read_skipping_corruption};
+use super::progress::WheelProgress;
 use super::schedule::slot_name;
 use super::slot::{first_hour, hour_of, pending_slots, slot_of};
-use super::wheel::{DONE, GROUP};
+use super::wheel::{GROUP, PROCESSED_MARKER};
 use crate::error::{ErrorKind, Result};
-use crate::group::RecordedGroups;
+use crate::group::GroupsSnapshot;
 use crate::record::Record;
-use crate::topic::{Partition, SCHEDULE_TOPIC, TopicPlace};
+use crate::topic::{DirectoryLayout, Partition, SCHEDULE_TOPIC};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 /// Counts the overdue records of each topic. A record counts until the process that owns the directory has committed it
 /// as sent.
-pub(crate) fn recorded_overdue(place: &TopicPlace) -> Result<HashMap<String, Overdue>> {
+pub(crate) fn read_overdue_counts(layout: &DirectoryLayout) -> Result<HashMap<String, Overdue>> {
     let mut counts = HashMap::<String, Overdue>::new();
-    for_each_overdue(place, |scheduled, _| {
+    for_each_overdue(layout, |scheduled, _| {
         counts.entry(scheduled.topic.to_owned()).or_default().add(1, scheduled.id.at());
     })?;
     Ok(counts)
 }
 
 /// Returns up to `max` overdue records for the topic of `partition`, earliest first, with offset -1.
-pub(crate) fn recorded_overdue_records(
-    place: &TopicPlace,
+pub(crate) fn read_overdue_records(
+    layout: &DirectoryLayout,
     partition: &TopicPartition,
     max: usize,
 ) -> Result<Vec<ConsumedRecord>> {
     let mut earliest = std::collections::BTreeMap::new();
-    for_each_overdue(place, |scheduled, entry| {
+    for_each_overdue(layout, |scheduled, entry| {
         if scheduled.topic != partition.topic() {
             return;
         }
@@ -53,30 +53,31 @@ pub(crate) fn recorded_overdue_records(
     Ok(earliest.into_values().collect())
 }
 
-fn for_each_overdue(place: &TopicPlace, mut visit: impl FnMut(&Scheduled<'_>, &Record<'_>)) -> Result<()> {
-    match place.describe(SCHEDULE_TOPIC) {
+fn for_each_overdue(layout: &DirectoryLayout, mut visit: impl FnMut(&ScheduledEntry<'_>, &Record<'_>)) -> Result<()> {
+    match layout.describe(SCHEDULE_TOPIC) {
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(()),
         described => drop(described?),
     }
-    let offsets = match RecordedGroups::read_one(place, GROUP)?.describe(GROUP) {
+    let offsets = match GroupsSnapshot::read_one(layout, GROUP)?.describe(GROUP) {
         Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
         group => group?.offsets,
     };
-    let (now, deletions) = (place.clock.now(), Deletions::load(&offsets));
+    let (now, deletions) = (layout.clock.now(), TopicDeletions::load(&offsets));
     let commits = || offsets.iter().filter_map(|offset| Some((&offset.partition, offset.committed.as_ref()?)));
-    let progress = commits().filter_map(|(_, commit)| Progress::from_text(commit.metadata(), commit.offset()));
-    let progress = progress.max_by_key(|progress| progress.hour).unwrap_or(Progress::begin(first_hour(hour_of(now))));
+    let progress = commits().filter_map(|(_, commit)| WheelProgress::from_text(commit.metadata(), commit.offset()));
+    let progress =
+        progress.max_by_key(|progress| progress.hour).unwrap_or(WheelProgress::start_of(first_hour(hour_of(now))));
     for number in pending_slots(progress.hour, hour_of(now)) {
-        let slot = place.open_read_only(&slot_name(number))?;
-        let done = commits().find(|(name, commit)| *name == slot.name() && commit.metadata() == DONE);
+        let slot = layout.open_read_only(&slot_name(number))?;
+        let done = commits().find(|(name, commit)| *name == slot.name() && commit.metadata() == PROCESSED_MARKER);
         let offsets = slot.log_start()?.max(done.map_or(0, |(_, commit)| commit.offset()))..slot.high_watermark()?;
         let mut cancellations = BTreeSet::<ScheduledId>::new();
-        for_each_entry(&slot, offsets.clone(), |entry| cancellations.extend(cancelled(entry)))?;
+        for_each_entry(&slot, offsets.clone(), |entry| cancellations.extend(cancelled_id(entry)))?;
         for_each_entry(&slot, offsets, |entry| {
             let is_sent = number == slot_of(progress.hour) && progress.covers((entry.timestamp(), entry.offset()));
             if entry.timestamp() <= now
                 && !is_sent
-                && let Some(scheduled) = Scheduled::read(entry, number)
+                && let Some(scheduled) = ScheduledEntry::decode(entry, number)
                 && !cancellations.contains(&scheduled.id)
                 && !deletions.is_void(scheduled.topic, number, entry.offset())
             {
@@ -93,7 +94,7 @@ fn for_each_entry(
     mut visit: impl FnMut(&Record<'_>),
 ) -> Result<()> {
     while !offsets.is_empty() {
-        let entries = read_past_damage(slot, offsets.start)?;
+        let entries = read_skipping_corruption(slot, offsets.start)?;
         for entry in &entries {
             visit(&entry);
         }

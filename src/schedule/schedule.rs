@@ -5,21 +5,22 @@ use std::time::{Duration, Instant};
 
 use super::ack::ScheduleAck;
 use super::counts::{ScheduleCounts, ScheduleStats};
-use super::deletions::{Deletions, SlotEnds};
+use super::deletions::{SlotEnds, TopicDeletions};
 use super::entry::{
-    HeaderList, PREFIX, borrowed, cancellation, headers_moved, headers_of, is_first_place_of, topic_of,
+    HeaderList, PREFIX, borrow_headers, cancellation_headers, headers_for_moved_entry, headers_for_new_entry,
+    is_original_entry, topic_of,
 };
 use super::id::ScheduledId;
 use super::overdue::OverdueIndex;
-use super::progress::Progress;
-use super::sending::{Fate, batch_len_max, check_key, codec, unwritable};
+use super::progress::WheelProgress;
+use super::sending::{FailureAction, batch_len_max, check_key, encoding_error, topic_compression};
 use super::slot::{Hour, first_hour, hour_of, slot_of};
-use super::wheel::{GROUP, Wheel};
+use super::wheel::{GROUP, TimingWheel};
 use crate::client::ProducerRecord;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, StoreFullPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::Coordinator;
+use crate::group::GroupCoordinator;
 use crate::log::Records;
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering, RwLock, Weak};
@@ -27,7 +28,7 @@ use crate::topic::{
     FetchOptions, InternalTopic, Partition, PendingWrite, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, Topic, Topics,
 };
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
-use crate::wait::{Task, Timer};
+use crate::wait::{Timer, TimerTask};
 
 /// Stores scheduled records, and appends each to its topic when it is due.
 #[derive(Debug)]
@@ -35,17 +36,17 @@ pub(crate) struct Schedule {
     pub(super) topics: Arc<Topics>,
     /// The internal topic that stores the scheduled records. Each of its partitions is one slot of the timing wheel.
     slots: InternalTopic,
-    pub(super) coordinator: Arc<Coordinator>,
+    pub(super) coordinator: Arc<GroupCoordinator>,
     pub(super) clock: Arc<dyn Clock>,
     timer: Arc<Timer>,
     drops_oldest: bool,
-    pub(super) position: RwLock<Position>,
+    pub(super) position: RwLock<WheelPosition>,
     /// Read-locked while an entry is checked against the deletions and appended. Locked after `overdue` and `position`.
-    deletions: RwLock<Deletions>,
+    deletions: RwLock<TopicDeletions>,
     pub(super) overdue: Mutex<OverdueIndex>,
-    seat: Mutex<Seat>,
+    wheel_cell: Mutex<WheelCell>,
     /// Notified when a thread returns the wheel to `wheel_cell`.
-    is_free: Condvar,
+    wheel_returned: Condvar,
     closed: AtomicBool,
     pub(super) counts: ScheduleCounts,
 }
@@ -53,30 +54,30 @@ pub(crate) struct Schedule {
 /// The position of the timing wheel. A thread that adds an entry holds the read lock meanwhile, so that the wheel
 /// cannot pass an entry that is being added. No application code runs under the lock.
 #[derive(Debug)]
-pub(super) struct Position {
+pub(super) struct WheelPosition {
     /// The wheel's current hour. Entries due in or before it are added to its slot. `None` until the first record is
     /// scheduled, which starts the wheel at the current hour.
     pub(super) hour: Option<Hour>,
     /// The wall-clock time of the wheel's last check. Entries due by then may already be in the process of being sent.
-    pub(super) looked_at: Timestamp,
+    pub(super) checked_at: Timestamp,
     /// The entries of the current hour that the wheel has taken for sending. After the clock was set back, this can be
     /// ahead of `checked_at`.
-    pub(super) taken: Progress,
+    pub(super) taken: WheelProgress,
 }
 
-impl Position {
+impl WheelPosition {
     /// Returns whether the wheel may already have taken the record for sending, so that it cannot be cancelled.
     fn has_passed(&self, id: ScheduledId) -> bool {
         let is_taken = |hour| self.taken.hour == hour && self.taken.covers((id.at(), id.offset()));
         // A record due by the current hour is either in that hour's slot, or was in the slot of an hour that has ended.
-        let has_gone = |hour| hour_of(id.at()) <= hour && (id.slot() != slot_of(hour) || is_taken(hour));
-        id.at() <= self.looked_at || self.hour.is_some_and(has_gone)
+        let is_past = |hour| hour_of(id.at()) <= hour && (id.slot() != slot_of(hour) || is_taken(hour));
+        id.at() <= self.checked_at || self.hour.is_some_and(is_past)
     }
 }
 
 /// The kind of entry that is being appended to the schedule.
 #[derive(Clone, Copy)]
-enum Purpose<'a> {
+enum EntryKind<'a> {
     Add(&'a Topic),
     Cancel(ScheduledId),
 }
@@ -84,16 +85,16 @@ enum Purpose<'a> {
 /// Holds the wheel between runs. A thread takes the wheel out to run it without a lock, because the run may wake
 /// application tasks.
 #[derive(Debug)]
-struct Seat {
-    wheel: Option<Box<Wheel>>,
+struct WheelCell {
+    wheel: Option<Box<TimingWheel>>,
     taken_by: Option<ThreadId>,
 }
 
 /// The longest interval between two checks of the wall clock, which can be changed at any time.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The delay before the timer retries while another thread is running the wheel.
-const TAKEN_PAUSE: Duration = Duration::from_millis(5);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The segment size of the schedule topic. It also limits the size of a scheduled record, including its added headers.
 const SEGMENT_BYTES: u64 = 128 << 20;
@@ -102,33 +103,33 @@ impl Schedule {
     /// Opens the schedule at its last committed progress. No slot is read until the timer runs the wheel.
     pub(crate) fn open(
         topics: &Arc<Topics>,
-        coordinator: &Arc<Coordinator>,
+        coordinator: &Arc<GroupCoordinator>,
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
         config: &BrokerConfig,
     ) -> Arc<Self> {
         let now = clock.now();
         // Without committed progress, the wheel must scan all slots.
-        let is_there = topics.get(SCHEDULE_TOPIC).is_ok();
-        let noted = if is_there { Wheel::committed(coordinator) } else { None };
-        let wheel = Wheel::new(noted, first_hour(hour_of(now)));
+        let topic_exists = topics.get(SCHEDULE_TOPIC).is_ok();
+        let committed = if topic_exists { TimingWheel::load_committed(coordinator) } else { None };
+        let wheel = TimingWheel::new(committed, first_hour(hour_of(now)));
         let deletions = topics.get(SCHEDULE_TOPIC).map(|slots| load_deletions(coordinator, &slots));
         let schedule = Arc::new(Schedule {
             deletions: RwLock::new(deletions.unwrap_or_default()),
             overdue: Mutex::new(OverdueIndex::new(wheel.progress())),
-            slots: InternalTopic::on_demand(topics, SCHEDULE_TOPIC, SCHEDULE_PARTITIONS, settings()),
+            slots: InternalTopic::on_demand(topics, SCHEDULE_TOPIC, SCHEDULE_PARTITIONS, topic_config()),
             topics: Arc::clone(topics),
             coordinator: Arc::clone(coordinator),
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
             drops_oldest: config.get_store_full_policy() == StoreFullPolicy::DropOldest,
-            position: RwLock::new(Position {
-                hour: is_there.then(|| wheel.hour()),
-                looked_at: if is_there { now } else { Timestamp::MIN }, // without the topic, nothing can have been sent
+            position: RwLock::new(WheelPosition {
+                hour: topic_exists.then(|| wheel.hour()),
+                checked_at: if topic_exists { now } else { Timestamp::MIN }, // without the topic, nothing can have been sent
                 taken: wheel.progress(),
             }),
-            seat: Mutex::new(Seat { wheel: Some(Box::new(wheel)), taken_by: None }),
-            is_free: Condvar::new(),
+            wheel_cell: Mutex::new(WheelCell { wheel: Some(Box::new(wheel)), taken_by: None }),
+            wheel_returned: Condvar::new(),
             closed: AtomicBool::new(false),
             counts: ScheduleCounts::default(),
         });
@@ -161,12 +162,12 @@ impl Schedule {
         partition.map_or(Ok(()), |partition| topic.partition(partition).map(drop))?;
         check_key(topic.config(), record.get_key())?;
         check_size(topic.config(), record, at)?;
-        let headers = headers_of(record, partition);
-        let appended = self.append(record.get_key(), record.get_value(), &headers, at, Purpose::Add(&topic))?;
+        let headers = headers_for_new_entry(record, partition);
+        let appended = self.append(record.get_key(), record.get_value(), &headers, at, EntryKind::Add(&topic))?;
         let (slot, end) = appended.ok_or_else(|| Error::illegal_state("the schedule did not accept the record"))?;
         let id = ScheduledId::new(at, slot.name().partition(), end - 1);
         let due = Duration::from_millis(u64::try_from(at.saturating_sub(self.clock.now())).unwrap_or(0));
-        self.timer.wake_at(self, self.clock.instant() + due.min(LOOK_INTERVAL));
+        self.timer.wake_at(self, self.clock.instant() + due.min(CLOCK_CHECK_INTERVAL));
         Ok(ScheduleAck::new(id, PendingWrite::new(slot, end)))
     }
 
@@ -174,10 +175,10 @@ impl Schedule {
     /// return.
     pub(crate) fn cancel(&self, id: ScheduledId) -> Result<bool> {
         let Some(topic) = self.topic()? else { return Ok(false) };
-        if !has_been(&topic, id)? {
+        if !was_scheduled(&topic, id)? {
             return Ok(false);
         }
-        let appended = self.append(None, None, &cancellation(id), id.at(), Purpose::Cancel(id))?;
+        let appended = self.append(None, None, &cancellation_headers(id), id.at(), EntryKind::Cancel(id))?;
         appended.map_or(Ok(false), |(slot, end)| PendingWrite::new(slot, end).wait().map(|()| true))
     }
 
@@ -189,12 +190,12 @@ impl Schedule {
         value: Option<&[u8]>,
         headers: &HeaderList<'_>,
         at: Timestamp,
-        purpose: Purpose<'_>,
+        purpose: EntryKind<'_>,
     ) -> Result<Option<(Arc<Partition>, Offset)>> {
         let mut batch = BatchBuilder::new();
-        batch.push(at, key, value, borrowed(headers));
+        batch.push(at, key, value, borrow_headers(headers));
         let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
-        let batch = batch.finish(Compression::None, None).map_err(|malformed| unwritable(&malformed, limit))?;
+        let batch = batch.finish(Compression::None, None).map_err(|malformed| encoding_error(&malformed, limit))?;
         loop {
             let hour = self.hour().max(hour_of(at));
             let slot = self.slots.partition(slot_of(hour))?;
@@ -204,8 +205,8 @@ impl Schedule {
             }
             let deletions = self.deletions.read();
             match purpose {
-                Purpose::Cancel(id) if position.has_passed(id) => return Ok(None),
-                Purpose::Add(topic) if topic.is_deleted() => return Err(deleted(topic.name())),
+                EntryKind::Cancel(id) if position.has_passed(id) => return Ok(None),
+                EntryKind::Add(topic) if topic.is_deleted() => return Err(topic_deleted_error(topic.name())),
                 _ => {}
             }
             if position.hour.is_some_and(|position| position.max(hour_of(at)) != hour) {
@@ -219,14 +220,14 @@ impl Schedule {
     }
 
     /// Returns the topic that the entry at `offset` of `slot` was scheduled for, unless that has been deleted.
-    pub(super) fn target(&self, name: &str, slot: i32, offset: Offset) -> Result<Arc<Topic>> {
+    pub(super) fn target_topic(&self, name: &str, slot: i32, offset: Offset) -> Result<Arc<Topic>> {
         // The topic is looked up first, because a deletion is recorded before its name can be reused.
         let topic = self.topics.get(name)?;
-        if self.deletions.read().is_void(name, slot, offset) { Err(deleted(name)) } else { Ok(topic) }
+        if self.deletions.read().is_void(name, slot, offset) { Err(topic_deleted_error(name)) } else { Ok(topic) }
     }
 
     /// Drops all records that were scheduled for a deleted topic. Durable when it returns, and safe to repeat.
-    pub(crate) fn forget_topic(&self, name: &str) -> Result<()> {
+    pub(crate) fn invalidate_deleted_topic(&self, name: &str) -> Result<()> {
         // A schedule that cannot be opened must not prevent the deletion of topics.
         let Ok(Some(slots)) = self.topic() else { return Ok(()) };
         let end_if_used = |slot: &Arc<Partition>| {
@@ -249,7 +250,7 @@ impl Schedule {
         {
             tracing::warn!("cannot remove obsolete commits of group {GROUP}: {error}");
         }
-        commit.map_or(Ok(()), |commit| self.coordinator.note_progress(GROUP, &[commit]))
+        commit.map_or(Ok(()), |commit| self.coordinator.commit_internal_offsets(GROUP, &[commit]))
     }
 
     /// Returns the wheel's current hour, and starts the wheel at the wall clock's hour if it has none.
@@ -275,27 +276,27 @@ impl Schedule {
     ) -> Result<Option<(Arc<Partition>, Offset)>> {
         let (now, number) = (self.hour(), slot.name().partition());
         let append = |hour| {
-            let target = self.slots.partition(slot_of(hour))?;
-            target.log()?.check_failure()?;
+            let target_topic = self.slots.partition(slot_of(hour))?;
+            target_topic.log()?.check_failure()?;
             let deletions = self.deletions.read();
             let mut batch = BatchBuilder::new();
             for entry in entries.iter().take(count) {
                 if !topic_of(&entry).is_some_and(|topic| deletions.is_void(topic, number, entry.offset())) {
-                    let headers = headers_moved(&entry, number);
-                    batch.push(entry.timestamp(), entry.key(), entry.value(), borrowed(&headers));
+                    let headers = headers_for_moved_entry(&entry, number);
+                    batch.push(entry.timestamp(), entry.key(), entry.value(), borrow_headers(&headers));
                 }
             }
             if batch.is_empty() {
                 return Ok(None);
             }
             let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
-            let batch = batch.finish(Compression::None, None).map_err(|malformed| unwritable(&malformed, limit))?;
-            let appended = target.append(batch, Durability::Os, true);
+            let batch = batch.finish(Compression::None, None).map_err(|malformed| encoding_error(&malformed, limit))?;
+            let appended = target_topic.append(batch, Durability::Os, true);
             drop(deletions);
-            target.wake_waiters();
-            Ok(Some((target, appended?.end)))
+            target_topic.wake_waiters();
+            Ok(Some((target_topic, appended?.end)))
         };
-        let is_broken = |error: &Error| Fate::of(error) == Fate::PutOff;
+        let is_broken = |error: &Error| FailureAction::for_error(error) == FailureAction::Defer;
         let mut outcome = append(hour);
         for hour in now + 1..now + 3 {
             if outcome.as_ref().is_err_and(is_broken) {
@@ -327,14 +328,14 @@ impl Schedule {
 
     /// Checks that `len` more bytes fit within `store.max.bytes`. With the policy to drop the oldest data, it frees
     /// space if necessary.
-    pub(super) fn make_room(&self, len: u64) -> Result<()> {
+    pub(super) fn reserve_space(&self, len: u64) -> Result<()> {
         let usage = self.topics.usage();
-        if usage.has_room(len) {
+        if usage.has_space(len) {
             Ok(())
         } else if self.drops_oldest {
             self.topics.drop_oldest(len)
         } else {
-            Err(usage.full())
+            Err(usage.full_error())
         }
     }
 
@@ -346,25 +347,25 @@ impl Schedule {
     /// Lowers the number of entries of an hour that are held in memory.
     #[cfg(all(test, feature = "simulation"))]
     pub(super) fn limit_memory(&self, entries: usize) {
-        if let Some(wheel) = &mut self.seat.lock().wheel {
+        if let Some(wheel) = &mut self.wheel_cell.lock().wheel {
             wheel.limit_memory(entries);
         }
     }
 
     pub(crate) fn stats(&self) -> ScheduleStats {
-        self.counts.read()
+        self.counts.snapshot()
     }
 
     /// Stops sending records, and commits the wheel's progress.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        let mut seat = self.seat.lock();
-        let this = thread::current().id();
-        while seat.wheel.is_none() && seat.taken_by != Some(this) {
-            self.is_free.wait(&mut seat);
+        let mut wheel_cell = self.wheel_cell.lock();
+        let this_thread = thread::current().id();
+        while wheel_cell.wheel.is_none() && wheel_cell.taken_by != Some(this_thread) {
+            self.wheel_returned.wait(&mut wheel_cell);
         }
-        let wheel = seat.wheel.take();
-        drop(seat);
+        let wheel = wheel_cell.wheel.take();
+        drop(wheel_cell);
         if let Some(mut wheel) = wheel
             && let Err(error) = wheel.commit(self)
         {
@@ -375,73 +376,74 @@ impl Schedule {
     }
 }
 
-impl Task for Schedule {
+impl TimerTask for Schedule {
     fn run(&self, now: Instant) -> Option<Instant> {
         if self.closed.load(Ordering::Acquire) {
             return None;
         }
-        let Some(mut turning) = Turning::begin(self) else { return Some(now + TAKEN_PAUSE) };
-        let wheel = turning.wheel.as_mut()?;
-        let pause = wheel.turn(self);
+        let Some(mut guard) = WheelGuard::try_take(self) else { return Some(now + BUSY_RETRY_DELAY) };
+        let wheel = guard.wheel.as_mut()?;
+        let pause = wheel.run(self);
         Some(self.clock.instant() + pause?)
     }
 }
 
 /// Exclusive ownership of the wheel while a thread runs it. Dropping the guard returns the wheel.
-struct Turning<'a> {
+struct WheelGuard<'a> {
     schedule: &'a Schedule,
-    wheel: Option<Box<Wheel>>,
+    wheel: Option<Box<TimingWheel>>,
 }
 
-impl<'a> Turning<'a> {
+impl<'a> WheelGuard<'a> {
     /// Takes the wheel, or returns `None` if another thread is running it.
-    fn begin(schedule: &'a Schedule) -> Option<Self> {
-        let mut seat = schedule.seat.lock();
-        let wheel = seat.wheel.take()?;
-        seat.taken_by = Some(thread::current().id());
-        Some(Turning { schedule, wheel: Some(wheel) })
+    fn try_take(schedule: &'a Schedule) -> Option<Self> {
+        let mut wheel_cell = schedule.wheel_cell.lock();
+        let wheel = wheel_cell.wheel.take()?;
+        wheel_cell.taken_by = Some(thread::current().id());
+        Some(WheelGuard { schedule, wheel: Some(wheel) })
     }
 }
 
-impl Drop for Turning<'_> {
+impl Drop for WheelGuard<'_> {
     fn drop(&mut self) {
         let schedule = self.schedule;
         let wheel = match self.wheel.take() {
             // After a panic, the wheel's state is unreliable. Restart from the last commit and reread the slot.
             Some(wheel) if thread::panicking() => {
-                let wheel = wheel.anew();
+                let wheel = wheel.restarted();
                 *schedule.overdue.lock() = OverdueIndex::new(wheel.progress());
                 Some(Box::new(wheel))
             }
             wheel => wheel,
         };
-        let mut seat = schedule.seat.lock();
-        (seat.wheel, seat.taken_by) = (wheel, None);
-        drop(seat);
-        schedule.is_free.notify_all();
+        let mut wheel_cell = schedule.wheel_cell.lock();
+        (wheel_cell.wheel, wheel_cell.taken_by) = (wheel, None);
+        drop(wheel_cell);
+        schedule.wheel_returned.notify_all();
     }
 }
 
 /// Returns the settings of the schedule topic. The wheel deletes processed entries itself, so retention is off.
 /// Segments do not roll by age, because the timestamps in one slot can be weeks apart.
-pub(super) fn settings() -> TopicConfig {
+pub(super) fn topic_config() -> TopicConfig {
     let len_max = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Delete).retention(None).retention_bytes(None);
     config.segment_age(Duration::MAX).segment_bytes(SEGMENT_BYTES).max_message_bytes(len_max)
 }
 
-fn load_deletions(coordinator: &Coordinator, slots: &Topic) -> Deletions {
-    let mut deletions = coordinator.describe(GROUP).map(|group| Deletions::load(&group.offsets)).unwrap_or_default();
+fn load_deletions(coordinator: &GroupCoordinator, slots: &Topic) -> TopicDeletions {
+    let mut deletions =
+        coordinator.describe(GROUP).map(|group| TopicDeletions::load(&group.offsets)).unwrap_or_default();
     let clamped = deletions.clamp(|slot| slots.partition(slot).ok()?.log_end().ok());
     if !clamped.is_empty()
-        && let Err(error) = coordinator.note_progress(GROUP, &clamped)
+        && let Err(error) = coordinator.commit_internal_offsets(GROUP, &clamped)
     {
         tracing::error!("cannot record that {SCHEDULE_TOPIC} was truncated: {error}");
     }
     deletions
 }
 
-fn deleted(topic: &str) -> Error {
+fn topic_deleted_error(topic: &str) -> Error {
     Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
 }
 
@@ -449,19 +451,19 @@ fn deleted(topic: &str) -> Error {
 fn check_size(config: &TopicConfig, record: &ProducerRecord<'_>, at: Timestamp) -> Result<()> {
     let limit = batch_len_max(config);
     let (key, value) = (record.get_key(), record.get_value());
-    if BatchBuilder::size_alone_max(key, value, record.get_headers()) <= limit {
+    if BatchBuilder::single_record_batch_size_max(key, value, record.get_headers()) <= limit {
         return Ok(());
     }
     let mut batch = BatchBuilder::new();
     let headers: Vec<_> = record.get_headers().collect();
     batch.push(at, key, value, headers.iter().copied());
-    let (compression, level) = codec(config);
-    let size = batch.finish(compression, level).map_err(|malformed| unwritable(&malformed, limit))?.len();
+    let (compression, level) = topic_compression(config);
+    let size = batch.finish(compression, level).map_err(|malformed| encoding_error(&malformed, limit))?.len();
     if size <= limit { Ok(()) } else { Err(Error::new(ErrorKind::RecordTooLarge { size, limit })) }
 }
 
 /// Returns whether a record with this id was scheduled. It returns true if that can no longer, or not yet, be checked.
-fn has_been(topic: &Topic, id: ScheduledId) -> Result<bool> {
+fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
     let Ok(slot) = topic.partition(id.slot()) else { return Ok(false) };
     if slot.log_end()? <= id.offset() {
         return Ok(false);
@@ -470,7 +472,7 @@ fn has_been(topic: &Topic, id: ScheduledId) -> Result<bool> {
         return Ok(true); // the entry has moved, or is not durable yet
     }
     let found = slot.fetch(id.offset(), &one_batch())?.decode(true)?;
-    Ok(found.iter().next().is_some_and(|entry| entry.offset() == id.offset() && is_first_place_of(&entry, id)))
+    Ok(found.iter().next().is_some_and(|entry| entry.offset() == id.offset() && is_original_entry(&entry, id)))
 }
 
 /// Returns fetch options that read a single batch.

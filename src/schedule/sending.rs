@@ -3,11 +3,11 @@
 use std::collections::HashSet;
 
 use super::counts::ScheduleCounts;
-use super::entry::Scheduled;
-use super::progress::{Key, Progress};
+use super::entry::ScheduledEntry;
+use super::progress::{EntryKey, WheelProgress};
 use super::schedule::Schedule;
 use super::slot::Hour;
-use super::waiting::Waiting;
+use super::waiting::UnsentEntries;
 use crate::client::partition_for_key;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
@@ -19,17 +19,17 @@ use crate::types::{Compression, Durability, Offset};
 /// A set of due entries that are being sent. If the disk is full, the unsent entries stay here, and no later entries
 /// are started.
 #[derive(Debug)]
-pub(super) struct Sending {
+pub(super) struct DueSend {
     /// The entries that have not been appended to their topics yet, in sending order.
-    left: Vec<Key>,
+    unsent: Vec<EntryKey>,
     /// The batches that were appended and may not be durable yet.
-    appended: Vec<Appended>,
+    appended: Vec<AppendedBatch>,
     /// The wheel's progress once all of these entries are durable.
-    pub(super) after: Progress,
+    pub(super) progress_after: WheelProgress,
     /// A round-robin counter that chooses the partition of records with neither a key nor a partition.
-    turn: usize,
+    round_robin: usize,
     /// Whether each record gets its own batch, because a topic has rejected a batch of several.
-    alone: bool,
+    is_unbatched: bool,
 }
 
 /// The source of the entries that are being sent.
@@ -43,51 +43,51 @@ struct SendContext<'a> {
 }
 
 /// A batch of records that is being built for one target partition.
-struct Parcel {
+struct TargetBatch {
     partition: Arc<Partition>,
     batch: BatchBuilder,
-    keys: Vec<Key>,
+    keys: Vec<EntryKey>,
     durability: Durability,
 }
 
 #[derive(Debug)]
-struct Appended {
+struct AppendedBatch {
     partition: Arc<Partition>,
     end: Offset,
-    keys: Vec<Key>,
+    keys: Vec<EntryKey>,
 }
 
 /// The action to take for records that could not be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum FailureAction {
     /// The records are retried soon, before all others.
-    Wait,
+    Retry,
     /// The records are dropped, because their topic no longer exists.
     Drop,
     /// The records are dropped, because their topic rejects them.
-    Refuse,
+    Reject,
     /// The records are moved to the next hour, because their partition accepts no writes until the broker is reopened
     /// or the partition is repaired.
-    PutOff,
+    Defer,
 }
 
-impl Fate {
-    pub(super) fn of(error: &Error) -> Self {
+impl FailureAction {
+    pub(super) fn for_error(error: &Error) -> Self {
         match error.kind() {
             ErrorKind::Closed
             | ErrorKind::IllegalState { .. }
             | ErrorKind::StorageFull
-            | ErrorKind::StoreFull { .. } => Fate::Wait,
-            ErrorKind::Io { .. } if error.is_retriable() => Fate::Wait,
-            ErrorKind::UnknownTopicOrPartition { .. } => Fate::Drop,
-            ErrorKind::Io { .. } | ErrorKind::Storage { .. } | ErrorKind::CorruptRecord { .. } => Fate::PutOff,
-            _ => Fate::Refuse,
+            | ErrorKind::StoreFull { .. } => FailureAction::Retry,
+            ErrorKind::Io { .. } if error.is_retriable() => FailureAction::Retry,
+            ErrorKind::UnknownTopicOrPartition { .. } => FailureAction::Drop,
+            ErrorKind::Io { .. } | ErrorKind::Storage { .. } | ErrorKind::CorruptRecord { .. } => FailureAction::Defer,
+            _ => FailureAction::Reject,
         }
     }
 }
 
 /// The maximum number of bytes that are buffered before they are appended. A single record may exceed it.
-const PACKED_BYTES_MAX: usize = 4 << 20;
+const BUFFERED_BYTES_MAX: usize = 4 << 20;
 
 /// The maximum size in bytes of a batch with several records.
 const BATCH_BYTES_MAX: usize = 512 << 10;
@@ -95,14 +95,14 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 /// A queue partition below this size accepts due jobs regardless of `store.max.bytes`.
 const DRAINED_BYTES_MAX: u64 = 64 << 10;
 
-impl Sending {
-    pub(super) fn new(left: Vec<Key>, after: Progress, turn: usize) -> Self {
-        Sending { left, appended: Vec::new(), after, turn, alone: false }
+impl DueSend {
+    pub(super) fn new(unsent: Vec<EntryKey>, progress_after: WheelProgress, round_robin: usize) -> Self {
+        DueSend { unsent, appended: Vec::new(), progress_after, round_robin, is_unbatched: false }
     }
 
     /// Returns whether some entries have not been appended yet.
-    pub(super) fn goes_on(&self) -> bool {
-        !self.left.is_empty()
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
     }
 
     /// Appends the records to their topics and syncs them. Records for a failed partition are moved to the slot of hour
@@ -115,132 +115,147 @@ impl Sending {
         &mut self,
         schedule: &Schedule,
         slot: &Arc<Partition>,
-        waiting: &Waiting,
+        waiting: &UnsentEntries,
         next: Hour,
     ) -> Result<()> {
         let context = SendContext { schedule, slot, next_hour: next };
-        let mut settled = HashSet::new();
-        let packed = self.send_left(context, waiting, &mut settled);
-        self.left.retain(|key| !settled.contains(key));
-        packed?;
+        let mut processed = HashSet::new();
+        let appended = self.append_unsent(context, waiting, &mut processed);
+        self.unsent.retain(|key| !processed.contains(key));
+        appended?;
         self.make_durable(context)
     }
 
-    fn send_left(&mut self, context: SendContext<'_>, waiting: &Waiting, settled: &mut HashSet<Key>) -> Result<()> {
+    fn append_unsent(
+        &mut self,
+        context: SendContext<'_>,
+        waiting: &UnsentEntries,
+        processed: &mut HashSet<EntryKey>,
+    ) -> Result<()> {
         let SendContext { schedule, slot, .. } = context;
-        let (mut parcels, mut bytes) = (Vec::<Parcel>::new(), 0);
-        for key in self.left.clone() {
+        let (mut target_batches, mut bytes) = (Vec::<TargetBatch>::new(), 0);
+        for key in self.unsent.clone() {
             let Some(entries) = schedule.read_entry(slot, key.1)? else {
                 schedule.overdue.lock().invalidate(slot.name().partition());
-                settled.insert(key); // already counted as unreadable
+                processed.insert(key); // already counted as unreadable
                 continue;
             };
             let first = entries.iter().next();
-            let scheduled = first.and_then(|entry| Some((entry, Scheduled::read(&entry, slot.name().partition())?)));
+            let scheduled =
+                first.and_then(|entry| Some((entry, ScheduledEntry::decode(&entry, slot.name().partition())?)));
             let Some((entry, scheduled)) = scheduled.filter(|(_, scheduled)| !waiting.is_cancelled(&scheduled.id))
             else {
-                settled.insert(key);
+                processed.insert(key);
                 continue;
             };
-            let topic = schedule.target(scheduled.topic, slot.name().partition(), key.1);
+            let topic = schedule.target_topic(scheduled.topic, slot.name().partition(), key.1);
             let topic_id = topic.as_ref().ok().map(|topic| topic.id());
             let (topic, partition) = match topic.and_then(|topic| self.destination(topic, &scheduled, entry.key())) {
                 Ok(found) => found,
                 Err(error) => {
-                    self.give_up(context, &[key], &error, settled)?;
-                    schedule.overdue.lock().settle(slot.name().partition(), &[key], topic_id);
+                    self.handle_append_failure(context, &[key], &error, processed)?;
+                    schedule.overdue.lock().mark_processed(slot.name().partition(), &[key], topic_id);
                     continue;
                 }
             };
-            let len_max = if self.alone { 0 } else { batch_len_max(topic.config()).min(BATCH_BYTES_MAX) };
-            let place = parcels.iter().position(|parcel| Arc::ptr_eq(&parcel.partition, &partition));
-            let place = place.unwrap_or_else(|| {
-                parcels.push(Parcel::new(&partition));
-                parcels.len() - 1
+            let len_max = if self.is_unbatched { 0 } else { batch_len_max(topic.config()).min(BATCH_BYTES_MAX) };
+            let index = target_batches.iter().position(|target_batch| Arc::ptr_eq(&target_batch.partition, &partition));
+            let index = index.unwrap_or_else(|| {
+                target_batches.push(TargetBatch::new(&partition));
+                target_batches.len() - 1
             });
-            let Some(parcel) = parcels.get_mut(place) else { continue };
-            if !parcel.push(len_max, key, &scheduled, &entry) {
-                let full = std::mem::replace(parcel, Parcel::new(&partition));
-                self.append(context, full, settled)?;
-                parcel.push(usize::MAX, key, &scheduled, &entry);
+            let Some(target_batch) = target_batches.get_mut(index) else { continue };
+            if !target_batch.push(len_max, key, &scheduled, &entry) {
+                let full = std::mem::replace(target_batch, TargetBatch::new(&partition));
+                self.append(context, full, processed)?;
+                target_batch.push(usize::MAX, key, &scheduled, &entry);
             }
             bytes += entry.size();
-            if PACKED_BYTES_MAX <= bytes {
+            if BUFFERED_BYTES_MAX <= bytes {
                 bytes = 0;
-                for parcel in std::mem::take(&mut parcels) {
-                    self.append(context, parcel, settled)?;
+                for target_batch in std::mem::take(&mut target_batches) {
+                    self.append(context, target_batch, processed)?;
                 }
             }
         }
-        parcels.into_iter().try_for_each(|parcel| self.append(context, parcel, settled))
+        target_batches.into_iter().try_for_each(|target_batch| self.append(context, target_batch, processed))
     }
 
     /// Returns the topic and partition to which a due record is appended.
     fn destination(
         &self,
         topic: Arc<Topic>,
-        scheduled: &Scheduled<'_>,
+        scheduled: &ScheduledEntry<'_>,
         key: Option<&[u8]>,
     ) -> Result<(Arc<Topic>, Arc<Partition>)> {
         let count = topic.partition_count();
         let number = match (scheduled.partition, key) {
             (Some(partition), _) => partition,
             (None, Some(key)) => partition_for_key(key, count),
-            (None, None) => i32::try_from(self.turn % topic.partitions().len().max(1)).unwrap_or(0),
+            (None, None) => i32::try_from(self.round_robin % topic.partitions().len().max(1)).unwrap_or(0),
         };
         check_key(topic.config(), key)?;
         let partition = Arc::clone(topic.partition(number)?);
         Ok((topic, partition))
     }
 
-    fn append(&mut self, context: SendContext<'_>, mut parcel: Parcel, settled: &mut HashSet<Key>) -> Result<()> {
-        if parcel.keys.is_empty() {
+    fn append(
+        &mut self,
+        context: SendContext<'_>,
+        mut target_batch: TargetBatch,
+        processed: &mut HashSet<EntryKey>,
+    ) -> Result<()> {
+        if target_batch.keys.is_empty() {
             return Ok(());
         }
         let (schedule, slot) = (context.schedule, context.slot.name().partition());
-        match parcel.append(schedule, slot) {
+        match target_batch.append(schedule, slot) {
             Ok(end) => {
-                let Parcel { partition, keys, .. } = parcel;
+                let TargetBatch { partition, keys, .. } = target_batch;
                 schedule.counts.sent.fetch_add(keys.len() as u64, Ordering::Relaxed);
-                settled.extend(keys.iter().copied());
-                self.appended.push(Appended { partition, end, keys });
+                processed.extend(keys.iter().copied());
+                self.appended.push(AppendedBatch { partition, end, keys });
                 Ok(())
             }
             // The batch may only be too large, so retry its records one by one.
-            Err(error) if Fate::of(&error) == Fate::Refuse && parcel.keys.len() > 1 => {
-                self.alone = true;
+            Err(error) if FailureAction::for_error(&error) == FailureAction::Reject && target_batch.keys.len() > 1 => {
+                self.is_unbatched = true;
                 Ok(())
             }
             Err(error) => {
-                self.give_up(context, &parcel.keys, &error, settled)?;
-                schedule.overdue.lock().settle(slot, &parcel.keys, Some(parcel.partition.topic_id()));
+                self.handle_append_failure(context, &target_batch.keys, &error, processed)?;
+                schedule.overdue.lock().mark_processed(
+                    slot,
+                    &target_batch.keys,
+                    Some(target_batch.partition.topic_id()),
+                );
                 Ok(())
             }
         }
     }
 
     /// Retries, drops or defers records that could not be appended, depending on the error.
-    fn give_up(
+    fn handle_append_failure(
         &mut self,
         context: SendContext<'_>,
-        keys: &[Key],
+        keys: &[EntryKey],
         error: &Error,
-        settled: &mut HashSet<Key>,
+        processed: &mut HashSet<EntryKey>,
     ) -> Result<()> {
         let SendContext { schedule, slot, next_hour } = context;
-        let ScheduleCounts { without_topic, refused, put_off, .. } = &schedule.counts;
-        let count = match Fate::of(error) {
-            Fate::Wait => return Err(error.clone()),
-            Fate::Drop => without_topic,
-            Fate::Refuse => {
+        let ScheduleCounts { without_topic, rejected: refused, deferred: put_off, .. } = &schedule.counts;
+        let count = match FailureAction::for_error(error) {
+            FailureAction::Retry => return Err(error.clone()),
+            FailureAction::Drop => without_topic,
+            FailureAction::Reject => {
                 tracing::error!("dropped {} scheduled records that their topic rejected: {error}", keys.len());
                 refused
             }
-            Fate::PutOff => {
+            FailureAction::Defer => {
                 for (_, offset) in keys {
                     let Some(entries) = schedule.read_entry(slot, *offset)? else { continue };
                     let Some((partition, end)) = schedule.move_entries(slot, next_hour, &entries, 1)? else { continue };
-                    self.appended.push(Appended { partition, end, keys: Vec::new() });
+                    self.appended.push(AppendedBatch { partition, end, keys: Vec::new() });
                 }
                 tracing::error!(
                     "deferred {} scheduled records to the next hour, because their partition cannot be written: \
@@ -251,28 +266,28 @@ impl Sending {
             }
         };
         count.fetch_add(keys.len() as u64, Ordering::Relaxed);
-        settled.extend(keys.iter().copied());
+        processed.extend(keys.iter().copied());
         Ok(())
     }
 
     /// Syncs the appended records in every durability mode: once they count as sent, they are the only copy.
     fn make_durable(&mut self, context: SendContext<'_>) -> Result<()> {
-        let is_behind = |appended: &&Appended| appended.partition.durable_end() < appended.end;
-        let behind = self.appended.iter().filter(is_behind);
-        let behind: Vec<_> = behind.map(|appended| (Arc::clone(&appended.partition), appended.end)).collect();
-        if behind.len() > 1 {
-            context.schedule.topics.flusher().committer.sync_to(&behind);
+        let is_unsynced = |appended: &&AppendedBatch| appended.partition.durable_end() < appended.end;
+        let unsynced = self.appended.iter().filter(is_unsynced);
+        let unsynced: Vec<_> = unsynced.map(|appended| (Arc::clone(&appended.partition), appended.end)).collect();
+        if unsynced.len() > 1 {
+            context.schedule.topics.flusher().sync_thread.sync_to(&unsynced);
         }
         while let Some(appended) = self.appended.last() {
-            if is_behind(&appended)
+            if is_unsynced(&appended)
                 && let Err(error) = appended.partition.sync_to(appended.end)
             {
-                if Fate::of(&error) == Fate::Wait || appended.keys.is_empty() {
+                if FailureAction::for_error(&error) == FailureAction::Retry || appended.keys.is_empty() {
                     return Err(error);
                 }
                 // The sync failed, so the records may or may not be stored.
                 let keys = appended.keys.clone();
-                self.give_up(context, &keys, &error, &mut HashSet::new())?;
+                self.handle_append_failure(context, &keys, &error, &mut HashSet::new())?;
                 self.appended.retain(|appended| appended.keys != keys);
                 continue;
             }
@@ -282,39 +297,39 @@ impl Sending {
     }
 }
 
-impl Parcel {
+impl TargetBatch {
     fn new(partition: &Arc<Partition>) -> Self {
         let (partition, batch) = (Arc::clone(partition), BatchBuilder::new());
-        Parcel { partition, batch, keys: Vec::new(), durability: Durability::Os }
+        TargetBatch { partition, batch, keys: Vec::new(), durability: Durability::Os }
     }
 
     /// Adds a record and returns true, unless the batch is not empty and would exceed `len_max` bytes.
-    fn push(&mut self, len_max: usize, key: Key, scheduled: &Scheduled<'_>, entry: &Record<'_>) -> bool {
+    fn push(&mut self, len_max: usize, key: EntryKey, scheduled: &ScheduledEntry<'_>, entry: &Record<'_>) -> bool {
         let len_max = if self.keys.is_empty() { usize::MAX } else { len_max };
         let record = (entry.key(), entry.value());
-        let is_in =
+        let is_added =
             self.batch.push_within(len_max, scheduled.id.at(), record.0, record.1, &scheduled.headers).is_some();
-        if is_in {
+        if is_added {
             self.keys.push(key);
             self.durability = self.durability.max(scheduled.durability);
         }
-        is_in
+        is_added
     }
 
     fn append(&mut self, schedule: &Schedule, slot: i32) -> Result<Offset> {
-        let Parcel { partition, batch, durability, keys } = self;
+        let TargetBatch { partition, batch, durability, keys } = self;
         let log = partition.log()?;
         log.check_failure()?;
         // A slot is freed only after its jobs have entered their queue, so a drained queue accepts them even beyond
         // `store.max.bytes`.
         let is_drained_queue = log.config().get_retention_share_hold() && partition.size()? < DRAINED_BYTES_MAX;
         if !is_drained_queue {
-            schedule.make_room(batch.len() as u64)?;
+            schedule.reserve_space(batch.len() as u64)?;
         }
-        let (compression, level) = codec(&log.config());
+        let (compression, level) = topic_compression(&log.config());
         let batch = batch
             .finish(compression, level)
-            .map_err(|malformed| unwritable(&malformed, batch_len_max(&log.config())))?;
+            .map_err(|malformed| encoding_error(&malformed, batch_len_max(&log.config())))?;
         // Locked during the append, so that no caller counts a record both here and in its topic.
         let mut overdue = schedule.overdue.lock();
         // A job that its queue has accepted stays accepted if the queue's limit is lowered.
@@ -324,7 +339,7 @@ impl Parcel {
             partition.append(batch, *durability, true)
         };
         if let Ok(appended) = &appended {
-            overdue.settle_appended(slot, keys, partition, appended.end);
+            overdue.mark_appended(slot, keys, partition, appended.end);
         }
         drop(overdue);
         partition.wake_waiters();
@@ -333,16 +348,18 @@ impl Parcel {
 }
 
 /// Converts the failure to encode a batch into the error that the caller sees.
-pub(super) fn unwritable(malformed: &Malformed, limit: usize) -> Error {
+pub(super) fn encoding_error(malformed: &Malformed, limit: usize) -> Error {
     match malformed {
         Malformed::TooLarge { limit } => Error::new(ErrorKind::RecordTooLarge { size: *limit + 1, limit: *limit }),
-        Malformed::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec: *codec }),
+        Malformed::UnsupportedCompression(topic_compression) => {
+            Error::new(ErrorKind::UnsupportedCompression { codec: *topic_compression })
+        }
         _ => Error::new(ErrorKind::RecordTooLarge { size: limit + 1, limit }),
     }
 }
 
 /// Returns the compression type and level with which a topic stores uncompressed input.
-pub(super) fn codec(config: &TopicConfig) -> (Compression, Option<i32>) {
+pub(super) fn topic_compression(config: &TopicConfig) -> (Compression, Option<i32>) {
     let compression = config.get_compression_type().target(Compression::None);
     (compression, config.get_compression_level(compression))
 }

@@ -7,7 +7,7 @@ use crate::types::Timestamp;
 pub(super) type Hour = i64;
 
 /// The number of hours in one revolution of the wheel.
-const ROUND: Hour = SCHEDULE_PARTITIONS as Hour;
+const HOURS_PER_REVOLUTION: Hour = SCHEDULE_PARTITIONS as Hour;
 
 const HOUR_MS: Timestamp = 60 * 60 * 1000;
 
@@ -17,26 +17,30 @@ pub(super) fn hour_of(time: Timestamp) -> Hour {
 
 /// Returns the slot that stores the records due in `hour`.
 pub(super) fn slot_of(hour: Hour) -> i32 {
-    hour.rem_euclid(ROUND) as i32 // below SCHEDULE_PARTITIONS
+    hour.rem_euclid(HOURS_PER_REVOLUTION) as i32 // below SCHEDULE_PARTITIONS
 }
 
 /// Returns the last millisecond of `hour`.
-pub(super) fn end_of(hour: Hour) -> Timestamp {
+pub(super) fn end_of_hour(hour: Hour) -> Timestamp {
     hour.saturating_mul(HOUR_MS).saturating_add(HOUR_MS - 1)
 }
 
 /// Returns the slots that can hold due entries while the wheel is at `hour`. Entries that were deferred because of a
 /// failed partition can be up to two hours ahead.
-pub(super) fn pending_slots(hour: Hour, wall: Hour) -> impl Iterator<Item = i32> + Clone {
-    let distance = wall.saturating_sub(hour);
-    let count = if distance <= -ROUND { ROUND } else { distance.clamp(0, ROUND - 3) + 3 };
+pub(super) fn pending_slots(hour: Hour, wall_hour: Hour) -> impl Iterator<Item = i32> + Clone {
+    let distance = wall_hour.saturating_sub(hour);
+    let count = if distance <= -HOURS_PER_REVOLUTION {
+        HOURS_PER_REVOLUTION
+    } else {
+        distance.clamp(0, HOURS_PER_REVOLUTION - 3) + 3
+    };
     (0..count).map(move |ahead| slot_of(hour.saturating_add(ahead)))
 }
 
-/// Returns the hour at which a wheel without committed progress starts. It is one revolution before `wall`, so that
+/// Returns the hour at which a wheel without committed progress starts. It is one revolution before `wall_hour`, so that
 /// every slot is visited.
-pub(super) fn first_hour(wall: Hour) -> Hour {
-    wall - (ROUND - 1)
+pub(super) fn first_hour(wall_hour: Hour) -> Hour {
+    wall_hour - (HOURS_PER_REVOLUTION - 1)
 }
 
 /// Returns the hour that the wheel visits after `hour`, or `None` if `hour` has not ended by the wall clock.
@@ -44,11 +48,11 @@ pub(super) fn first_hour(wall: Hour) -> Hour {
 /// Past hours are visited in order. If the wheel lags by more than one revolution, it visits each slot once, which
 /// finds all due entries. If the clock was set back, the wheel waits for it. It restarts instead if the clock was set
 /// back by a revolution or more, because all newly scheduled records would otherwise pile up in one slot.
-pub(super) fn next_hour(hour: Hour, wall: Hour) -> Option<Hour> {
-    if hour < wall {
-        Some(first_hour(wall).max(hour + 1))
-    } else if wall <= hour - ROUND {
-        Some(first_hour(wall))
+pub(super) fn next_hour(hour: Hour, wall_hour: Hour) -> Option<Hour> {
+    if hour < wall_hour {
+        Some(first_hour(wall_hour).max(hour + 1))
+    } else if wall_hour <= hour - HOURS_PER_REVOLUTION {
+        Some(first_hour(wall_hour))
     } else {
         None
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use super::id::ScheduledId;
-use super::progress::Key;
+use super::progress::EntryKey;
 use crate::types::{Offset, Timestamp};
 
 /// The maximum number of entries of an hour that are held in memory, at 16 bytes each.
@@ -13,38 +13,44 @@ pub(super) const IN_MEMORY_MAX: usize = 4 << 20;
 /// The unsent entries of the current hour. If there are too many, the latest ones are evicted from memory, and the slot
 /// is reread for them later.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct UnsentEntries {
     max: usize,
-    due: BinaryHeap<Reverse<Key>>,
+    due: BinaryHeap<Reverse<EntryKey>>,
     /// The entries that were added after the wheel had passed their due time, by offset.
     late: BTreeMap<Offset, Timestamp>,
     cancelled: BTreeSet<ScheduledId>,
     /// Entries at or after this key were evicted, and are not in memory.
-    left_out: Option<Key>,
+    evicted_from: Option<EntryKey>,
 }
 
-impl Waiting {
+impl UnsentEntries {
     pub(super) fn new(max: usize) -> Self {
-        Waiting { max, due: BinaryHeap::new(), late: BTreeMap::new(), cancelled: BTreeSet::new(), left_out: None }
+        UnsentEntries {
+            max,
+            due: BinaryHeap::new(),
+            late: BTreeMap::new(),
+            cancelled: BTreeSet::new(),
+            evicted_from: None,
+        }
     }
 
-    pub(super) fn add(&mut self, key: Key) {
-        if self.left_out.is_some_and(|left_out| left_out <= key) {
+    pub(super) fn add(&mut self, key: EntryKey) {
+        if self.evicted_from.is_some_and(|evicted_from| evicted_from <= key) {
             return;
         }
         self.due.push(Reverse(key));
         if self.max <= self.due.len() {
-            self.leave_out();
+            self.evict_latest();
         }
     }
 
-    pub(super) fn add_late(&mut self, key: Key) {
+    pub(super) fn add_late(&mut self, key: EntryKey) {
         let (time, offset) = key;
         self.late.insert(offset, time);
     }
 
     pub(super) fn cancel(&mut self, id: ScheduledId) {
-        if self.left_out.is_none_or(|(time, _)| id.at() <= time) {
+        if self.evicted_from.is_none_or(|(time, _)| id.at() <= time) {
             self.cancelled.insert(id);
         }
     }
@@ -54,14 +60,14 @@ impl Waiting {
     }
 
     /// Evicts the latest quarter of the entries, so that the cost of eviction stays constant for each entry.
-    fn leave_out(&mut self) {
+    fn evict_latest(&mut self) {
         let mut keys = std::mem::take(&mut self.due).into_vec();
         let kept = keys.len() / 4 * 3;
         let (_, Reverse(first), _) = keys.select_nth_unstable_by_key(kept, |Reverse(key)| *key);
         let first = *first;
         keys.truncate(kept);
         self.due = keys.into();
-        self.left_out = Some(first);
+        self.evicted_from = Some(first);
         self.cancelled.retain(|id| id.at() <= first.0);
     }
 
@@ -77,12 +83,12 @@ impl Waiting {
 
     /// Returns whether the slot must be reread, because only evicted entries remain. If so, it clears the eviction
     /// boundary.
-    pub(super) fn read_again(&mut self) -> bool {
-        self.due.is_empty() && self.left_out.take().is_some()
+    pub(super) fn take_needs_reread(&mut self) -> bool {
+        self.due.is_empty() && self.evicted_from.take().is_some()
     }
 
     /// Removes and returns up to `count` entries that are due at `now`, the late ones first.
-    pub(super) fn take(&mut self, now: Timestamp, count: usize) -> Taken {
+    pub(super) fn take_due(&mut self, now: Timestamp, count: usize) -> DueEntries {
         let late = self.late.iter().filter(|(_, time)| **time <= now).take(count);
         let mut keys: Vec<_> = late.map(|(offset, time)| (*time, *offset)).collect();
         for (_, offset) in &keys {
@@ -96,7 +102,7 @@ impl Waiting {
             keys.push(key);
             last = Some(key);
         }
-        Taken { keys, last }
+        DueEntries { keys, last }
     }
 
     /// Returns the offset of the first unsent late entry.
@@ -105,16 +111,16 @@ impl Waiting {
     }
 
     /// Returns the due time of the next entry that is not late.
-    pub(super) fn next(&self) -> Option<Timestamp> {
+    pub(super) fn next_due_time(&self) -> Option<Timestamp> {
         self.due.peek().map(|Reverse((time, _))| *time)
     }
 }
 
 /// The due entries to send next.
-pub(super) struct Taken {
-    pub(super) keys: Vec<Key>,
+pub(super) struct DueEntries {
+    pub(super) keys: Vec<EntryKey>,
     /// The last of the entries that are not late.
-    pub(super) last: Option<Key>,
+    pub(super) last: Option<EntryKey>,
 }
 
 #[cfg(test)]
@@ -123,25 +129,29 @@ mod tests {
 
     #[test]
     fn entries_are_ordered_by_due_time_and_late_entries_by_offset() {
-        let mut waiting = Waiting::new(100);
+        let mut waiting = UnsentEntries::new(100);
         for key in [(30, 0), (10, 1), (20, 2), (10, 3), (90, 4)] {
             waiting.add(key);
         }
         for key in [(9, 6), (8, 5), (95, 7)] {
             waiting.add_late(key);
         }
-        let taken = waiting.take(50, 4);
+        let taken = waiting.take_due(50, 4);
         assert_eq!((taken.keys, taken.last), (vec![(8, 5), (9, 6), (10, 1), (10, 3)], Some((10, 3))));
-        assert_eq!(waiting.take(50, 9).keys, [(20, 2), (30, 0)]);
-        assert!(waiting.take(50, 9).keys.is_empty());
-        assert_eq!((waiting.next(), waiting.first_late()), (Some(90), Some(7)), "after the clock was set back");
+        assert_eq!(waiting.take_due(50, 9).keys, [(20, 2), (30, 0)]);
+        assert!(waiting.take_due(50, 9).keys.is_empty());
+        assert_eq!(
+            (waiting.next_due_time(), waiting.first_late()),
+            (Some(90), Some(7)),
+            "after the clock was set back"
+        );
     }
 
     /// Rereads the hour as the wheel does, and checks that every entry is returned once, in order.
     #[test]
     fn hour_larger_than_the_limit_is_read_in_several_passes() {
-        let hour: Vec<Key> = (0..10_000).map(|offset| (offset * 7919 % 1000, offset)).collect();
-        let mut waiting = Waiting::new(1000);
+        let hour: Vec<EntryKey> = (0..10_000).map(|offset| (offset * 7919 % 1000, offset)).collect();
+        let mut waiting = UnsentEntries::new(1000);
         let (mut sent, mut reads, mut last) = (Vec::new(), 0, (Timestamp::MIN, 0));
         loop {
             reads += 1;
@@ -149,9 +159,9 @@ mod tests {
                 waiting.add(*key);
             }
             assert!(waiting.due.len() < 1000);
-            sent.extend(waiting.take(Timestamp::MAX, usize::MAX).keys);
+            sent.extend(waiting.take_due(Timestamp::MAX, usize::MAX).keys);
             last = *sent.last().unwrap();
-            if !waiting.read_again() {
+            if !waiting.take_needs_reread() {
                 break;
             }
         }

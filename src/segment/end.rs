@@ -7,45 +7,45 @@ use crate::types::{FilePos, Offset};
 
 /// A batch boundary in a segment: the next offset, and the file position at which it will be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct SegmentEnd {
     /// The offset after the last batch before this boundary.
     pub(crate) offset: Offset,
     /// The file position of the boundary.
     pub(crate) file_pos: FilePos,
 }
 
-/// An [`End`] packed into one atomic word, so that offset and position are always read together. The high half holds
+/// An [`SegmentEnd`] packed into one atomic word, so that offset and position are always read together. The high half holds
 /// the offset relative to the segment's base, and the low half the position. Both only increase, so the word does too.
 #[derive(Debug)]
-pub(super) struct AtomicEnd(AtomicU64);
+pub(super) struct AtomicSegmentEnd(AtomicU64);
 
-impl AtomicEnd {
-    pub(super) fn new(base: Offset, end: End) -> Self {
-        AtomicEnd(AtomicU64::new(pack(base, end)))
+impl AtomicSegmentEnd {
+    pub(super) fn new(base: Offset, end: SegmentEnd) -> Self {
+        AtomicSegmentEnd(AtomicU64::new(pack(base, end)))
     }
 
     /// Advances the end, unless it is already further. Release ordering ensures that a reader that loads the new end
     /// also sees the bytes and index entries before it.
-    pub(super) fn raise(&self, base: Offset, end: End) {
+    pub(super) fn raise(&self, base: Offset, end: SegmentEnd) {
         self.0.fetch_max(pack(base, end), Ordering::Release);
     }
 
-    /// Like [`raise`](AtomicEnd::raise), but with a plain store. The caller must be the only writer, or know that the
+    /// Like [`raise`](AtomicSegmentEnd::raise), but with a plain store. The caller must be the only writer, or know that the
     /// end is not already further.
     #[inline]
-    pub(super) fn set(&self, base: Offset, end: End) {
+    pub(super) fn set(&self, base: Offset, end: SegmentEnd) {
         self.0.store(pack(base, end), Ordering::Release);
     }
 
-    pub(super) fn load(&self, base: Offset) -> End {
+    pub(super) fn load(&self, base: Offset) -> SegmentEnd {
         let word = self.0.load(Ordering::Acquire);
-        End { offset: base + (word >> 32) as Offset, file_pos: word as FilePos }
+        SegmentEnd { offset: base + (word >> 32) as Offset, file_pos: word as FilePos }
     }
 }
 
 /// Packs `end` into one word. The relative offset is clamped to 32 bits, because in a log from another writer the next
 /// segment can start further away than that. The offsets in between are a gap.
-fn pack(base: Offset, end: End) -> u64 {
+fn pack(base: Offset, end: SegmentEnd) -> u64 {
     let relative = (end.offset - base).clamp(0, Offset::from(u32::MAX)) as u64;
     (relative << 32) | u64::from(end.file_pos)
 }

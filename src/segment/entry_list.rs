@@ -24,11 +24,11 @@ impl EntryList {
 
     /// Returns the entry at `index`.
     #[inline]
-    pub(super) fn get(&self, at: usize) -> Option<u64> {
-        if at >= self.len() {
+    pub(super) fn get(&self, index: usize) -> Option<u64> {
+        if index >= self.len() {
             return None;
         }
-        let (chunk, slot) = locate(at);
+        let (chunk, slot) = locate(index);
         let chunk = self.chunks.get(chunk)?.get()?;
         Some(chunk.get(slot)?.load(Ordering::Relaxed))
     }
@@ -36,26 +36,26 @@ impl EntryList {
     /// Appends an entry. Only one thread may call this at a time. A full list drops the entry, which is harmless
     /// because the index is sparse.
     pub(super) fn push(&self, entry: u64) {
-        let at = self.len.load(Ordering::Relaxed);
-        let (chunk, slot) = locate(at);
+        let index = self.len.load(Ordering::Relaxed);
+        let (chunk, slot) = locate(index);
         let Some(chunk) = self.chunks.get(chunk) else { return };
-        let chunk = chunk.get_or_init(|| (0..chunk_len(at)).map(|_| AtomicU64::new(0)).collect());
+        let chunk = chunk.get_or_init(|| (0..chunk_len(index)).map(|_| AtomicU64::new(0)).collect());
         if let Some(slot) = chunk.get(slot) {
             slot.store(entry, Ordering::Relaxed);
-            self.len.store(at + 1, Ordering::Release);
+            self.len.store(index + 1, Ordering::Release);
         }
     }
 
     /// Iterates over the entries in order, skipping the first `known`.
     pub(super) fn iter_from(&self, known: usize) -> impl Iterator<Item = u64> + '_ {
-        (known..self.len()).map_while(|at| self.get(at))
+        (known..self.len()).map_while(|index| self.get(index))
     }
 
     /// Returns the number of leading entries that satisfy `before`, using an exponential search that starts at index
     /// `guess`.
     #[inline]
     pub(super) fn partition_point_near(&self, guess: usize, before: impl Fn(u64) -> bool) -> usize {
-        let (len, is_before) = (self.len(), |at| self.get(at).is_some_and(&before));
+        let (len, is_before) = (self.len(), |index| self.get(index).is_some_and(&before));
         // Invariant: `before` is true below `low`, and false from `high` onward.
         let (mut low, mut high, mut step) = (guess.min(len), guess.min(len), 1);
         while 0 < low && !is_before(low - 1) {
@@ -83,13 +83,13 @@ impl EntryList {
 
 /// Returns the chunk and slot of an entry. Chunk `k` starts at entry `FIRST_CHUNK * (2^k - 1)`.
 #[inline]
-fn locate(at: usize) -> (usize, usize) {
-    let chunk = (at / FIRST_CHUNK + 1).ilog2() as usize;
-    (chunk, at - FIRST_CHUNK * ((1 << chunk) - 1))
+fn locate(index: usize) -> (usize, usize) {
+    let chunk = (index / FIRST_CHUNK + 1).ilog2() as usize;
+    (chunk, index - FIRST_CHUNK * ((1 << chunk) - 1))
 }
 
-fn chunk_len(at: usize) -> usize {
-    FIRST_CHUNK << locate(at).0
+fn chunk_len(index: usize) -> usize {
+    FIRST_CHUNK << locate(index).0
 }
 
 #[cfg(test)]
@@ -99,18 +99,18 @@ mod tests {
     #[test]
     fn entries_are_returned_in_push_order() {
         let list = EntryList::default();
-        for at in 0..10_000 {
-            assert_eq!(list.get(at as usize), None);
-            list.push(at * 3);
+        for index in 0..10_000 {
+            assert_eq!(list.get(index as usize), None);
+            list.push(index * 3);
         }
-        assert!(list.iter_from(0).eq((0..10_000).map(|at| at * 3)));
+        assert!(list.iter_from(0).eq((0..10_000).map(|index| index * 3)));
     }
 
     #[test]
     fn chunks_cover_consecutive_indexes() {
         let mut expected = (0, 0);
-        for at in 0..100_000 {
-            assert_eq!(locate(at), expected, "{at}");
+        for index in 0..100_000 {
+            assert_eq!(locate(index), expected, "{index}");
             expected.1 += 1;
             if expected.1 == FIRST_CHUNK << expected.0 {
                 expected = (expected.0 + 1, 0);
@@ -121,11 +121,11 @@ mod tests {
     #[test]
     fn partition_point_matches_slice_partition_point() {
         let list = EntryList::default();
-        let twin: Vec<u64> = (0..1000).map(|at| at * 2).collect();
-        twin.iter().for_each(|entry| list.push(*entry));
+        let reference: Vec<u64> = (0..1000).map(|index| index * 2).collect();
+        reference.iter().for_each(|entry| list.push(*entry));
         for target in 0..2100 {
             let found = list.partition_point(0, list.len(), |entry| entry < target);
-            assert_eq!(found, twin.partition_point(|entry| *entry < target));
+            assert_eq!(found, reference.partition_point(|entry| *entry < target));
             for guess in [0, 1, found.saturating_sub(3), found, found + 5, 999, 1000, 5000] {
                 assert_eq!(list.partition_point_near(guess, |entry| entry < target), found, "guess {guess}");
             }
@@ -136,7 +136,7 @@ mod tests {
     fn concurrent_reader_sees_only_fully_written_entries() {
         let list = EntryList::default();
         std::thread::scope(|scope| {
-            scope.spawn(|| (0..200_000).for_each(|at| list.push(at + 1)));
+            scope.spawn(|| (0..200_000).for_each(|index| list.push(index + 1)));
             scope.spawn(|| {
                 while list.len() < 200_000 {
                     let len = list.len();

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::end::End;
+use super::end::SegmentEnd;
 use crate::record::{BatchHeader, HEADER_LEN, Malformed};
 use crate::sys::FileBytes;
 use crate::types::{FilePos, Offset};
@@ -10,21 +10,21 @@ use crate::types::{FilePos, Offset};
 /// A reader of the batch headers before a given end. Mapped headers are read in place. Otherwise one buffer holds a
 /// window of the file, so that adjacent headers do not each need a system call.
 #[derive(Debug)]
-pub(crate) struct Headers<'a> {
-    source: Source<'a>,
+pub(crate) struct HeaderReader<'a> {
+    source: HeaderSource<'a>,
     end: FilePos,
 }
 
 #[derive(Debug)]
-enum Source<'a> {
+enum HeaderSource<'a> {
     /// All mapped bytes before the end.
     Mapped(&'a [u8]),
-    Read(Window<'a>),
+    Read(HeaderBuffer<'a>),
 }
 
 /// A buffered range of a file.
 #[derive(Debug)]
-struct Window<'a> {
+struct HeaderBuffer<'a> {
     file: &'a FileBytes,
     from: FilePos,
     bytes: Vec<u8>,
@@ -70,42 +70,43 @@ impl From<DamageAt> for ReadFailure {
 }
 
 /// Converts corruption into `Ok(None)`, for callers that treat it as the end of the data. I/O errors are passed on.
-pub(super) fn before_damage<T>(found: Result<Option<T>, ReadFailure>) -> io::Result<Option<T>> {
-    match found {
-        Ok(found) => Ok(found),
+pub(super) fn ignore_damage<T>(result: Result<Option<T>, ReadFailure>) -> io::Result<Option<T>> {
+    match result {
+        Ok(result) => Ok(result),
         Err(ReadFailure::Damage(_)) => Ok(None),
         Err(ReadFailure::Io(error)) => Err(error),
     }
 }
 
-impl<'a> Headers<'a> {
+impl<'a> HeaderReader<'a> {
     /// Creates a reader of the headers in `bytes` before the batch boundary `end`.
     #[inline]
-    pub(super) fn new(bytes: &'a FileBytes, end: End) -> Self {
+    pub(super) fn new(bytes: &'a FileBytes, end: SegmentEnd) -> Self {
         let end = end.file_pos;
         let source = if bytes.is_mapped() {
-            Source::Mapped(bytes.mapped(0..end).unwrap_or_default())
+            HeaderSource::Mapped(bytes.mapped(0..end).unwrap_or_default())
         } else {
-            Source::Read(Window { file: bytes, from: 0, bytes: Vec::new(), len: 0 })
+            HeaderSource::Read(HeaderBuffer { file: bytes, from: 0, bytes: Vec::new(), len: 0 })
         };
-        Headers { source, end }
+        HeaderReader { source, end }
     }
 
     /// Skips the batches that contain only offsets below `offset`, as long as they are contiguous and their headers are
     /// valid. Returns the boundary reached and the position of the last skipped batch. Skips nothing if the file is not
     /// mapped.
-    pub(super) fn pass_over(&self, mut at: End, offset: Offset) -> (End, Option<FilePos>) {
-        let mut passed = None;
-        let Source::Mapped(bytes) = &self.source else { return (at, passed) };
-        let mut rest = bytes.get(at.file_pos as usize..).unwrap_or_default();
-        while let Some((size, next_offset)) = BatchHeader::end_of_first(rest, at.offset)
+    pub(super) fn skip_to(&self, mut boundary: SegmentEnd, offset: Offset) -> (SegmentEnd, Option<FilePos>) {
+        let mut last_skipped = None;
+        let HeaderSource::Mapped(bytes) = &self.source else { return (boundary, last_skipped) };
+        let mut rest = bytes.get(boundary.file_pos as usize..).unwrap_or_default();
+        while let Some((size, next_offset)) = BatchHeader::size_and_next_offset(rest, boundary.offset)
             && next_offset <= offset
-            && let Some(behind) = rest.get(size..)
+            && let Some(after) = rest.get(size..)
         {
-            passed = Some(at.file_pos);
-            (at, rest) = (End { offset: next_offset, file_pos: at.file_pos + size as FilePos }, behind);
+            last_skipped = Some(boundary.file_pos);
+            (boundary, rest) =
+                (SegmentEnd { offset: next_offset, file_pos: boundary.file_pos + size as FilePos }, after);
         }
-        (at, passed)
+        (boundary, last_skipped)
     }
 
     /// Returns the header of the batch at `file_pos`, or `None` at the end. Does not verify the CRC.
@@ -115,8 +116,8 @@ impl<'a> Headers<'a> {
             return Ok(None);
         }
         let bytes = match &mut self.source {
-            Source::Mapped(bytes) => bytes.get(file_pos as usize..).unwrap_or_default(),
-            Source::Read(window) => window.at(file_pos, self.end)?,
+            HeaderSource::Mapped(bytes) => bytes.get(file_pos as usize..).unwrap_or_default(),
+            HeaderSource::Read(window) => window.at(file_pos, self.end)?,
         };
         match BatchHeader::first(bytes, (self.end - file_pos) as usize) {
             Ok(Some(header)) => Ok(Some(header)),
@@ -127,16 +128,16 @@ impl<'a> Headers<'a> {
     }
 }
 
-impl Window<'_> {
+impl HeaderBuffer<'_> {
     /// Returns the bytes from `file_pos` onward: at least a full header, if that many exist before `end`.
     fn at(&mut self, file_pos: FilePos, end: FilePos) -> io::Result<&[u8]> {
-        let wanted = end.min(file_pos.saturating_add(HEADER_LEN as FilePos));
+        let needed_end = end.min(file_pos.saturating_add(HEADER_LEN as FilePos));
         let window_end = self.from + self.bytes.len() as FilePos;
-        if file_pos < self.from || window_end < wanted {
+        if file_pos < self.from || window_end < needed_end {
             // If the header starts within or right after the window, the batches are small and more will follow, so
             // read more.
-            let goes_on = self.from <= file_pos && file_pos <= window_end && self.len > 0;
-            self.len = if goes_on { (self.len * 2).min(WINDOW_MAX) } else { WINDOW_MIN };
+            let is_sequential = self.from <= file_pos && file_pos <= window_end && self.len > 0;
+            self.len = if is_sequential { (self.len * 2).min(WINDOW_MAX) } else { WINDOW_MIN };
             self.file.read(&mut self.bytes, file_pos..end.min(file_pos.saturating_add(self.len))).inspect_err(
                 |_| {
                     self.bytes.clear(); // the buffer's content is now invalid

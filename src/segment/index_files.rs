@@ -6,13 +6,13 @@
 use std::io;
 use std::path::Path;
 
-use super::end::End;
-use super::headers::{Headers, before_damage};
+use super::end::SegmentEnd;
+use super::headers::{HeaderReader, ignore_damage};
 use super::indexes::{Indexer, Indexes};
 use super::names::{SegmentFile, segment_path};
 use super::offset_index::{self, OffsetIndex};
 use super::reader::follows;
-use super::segment::SegmentPlace;
+use super::segment::SegmentContext;
 use super::time_check::BatchSpan;
 use super::time_index::{self, TimeIndex};
 use crate::sys::{Disk, FileBytes, OpenMode};
@@ -22,30 +22,30 @@ use crate::types::{FilePos, Offset, ReadMode};
 #[derive(Debug)]
 pub(super) struct IndexFiles {
     /// Entry counts at the last write: in the files, and in the in-memory indexes, which may lack the earliest entries.
-    there: Counts,
-    known: Counts,
+    in_files: EntryCounts,
+    in_memory: EntryCounts,
     /// The segment size in bytes at which the next write is due.
     due: FilePos,
 }
 
 /// The number of entries in the offset index and in the time index.
 #[derive(Clone, Copy, Debug, Default)]
-struct Counts {
+struct EntryCounts {
     offsets: usize,
     times: usize,
 }
 
 /// Bytes of batches between two writes of the index files.
-const INTERVAL: FilePos = 16 << 20;
+const WRITE_INTERVAL_BYTES: FilePos = 16 << 20;
 
 /// Number of entries read from the end of an index file. With the default `index.interval.bytes` they cover
-/// [`INTERVAL`].
-const TAIL: usize = 4096;
+/// [`WRITE_INTERVAL_BYTES`].
+const TAIL_ENTRIES: usize = 4096;
 
 impl Default for IndexFiles {
     /// Assumes nothing about the files, so the first write recreates them.
     fn default() -> Self {
-        IndexFiles { there: Counts::default(), known: Counts::default(), due: INTERVAL }
+        IndexFiles { in_files: EntryCounts::default(), in_memory: EntryCounts::default(), due: WRITE_INTERVAL_BYTES }
     }
 }
 
@@ -59,28 +59,33 @@ impl IndexFiles {
     /// Appends the entries of `indexes` that the files lack. The segment has `len` bytes. Errors are ignored because
     /// the files are only a cache: the next call then rewrites them.
     #[cold]
-    pub(super) fn write(&mut self, place: &SegmentPlace, indexes: &Indexes, len: FilePos) {
-        let IndexFiles { there, known, .. } = std::mem::take(self);
-        let now = Counts { offsets: indexes.offsets.len(), times: indexes.times.len() };
-        if append(place, indexes, known, there).is_ok() {
-            let add = |there, known, now| there + (now - known);
-            self.there = Counts {
-                offsets: add(there.offsets, known.offsets, now.offsets),
-                times: add(there.times, known.times, now.times),
+    pub(super) fn write(&mut self, context: &SegmentContext, indexes: &Indexes, len: FilePos) {
+        let IndexFiles { in_files, in_memory, .. } = std::mem::take(self);
+        let now = EntryCounts { offsets: indexes.offsets.len(), times: indexes.times.len() };
+        if append(context, indexes, in_memory, in_files).is_ok() {
+            let add = |in_files, in_memory, now| in_files + (now - in_memory);
+            self.in_files = EntryCounts {
+                offsets: add(in_files.offsets, in_memory.offsets, now.offsets),
+                times: add(in_files.times, in_memory.times, now.times),
             };
-            self.known = now;
+            self.in_memory = now;
         }
-        self.due = len.saturating_add(INTERVAL);
+        self.due = len.saturating_add(WRITE_INTERVAL_BYTES);
     }
 }
 
-fn append(place: &SegmentPlace, indexes: &Indexes, known: Counts, there: Counts) -> io::Result<()> {
+fn append(
+    context: &SegmentContext,
+    indexes: &Indexes,
+    in_memory: EntryCounts,
+    in_files: EntryCounts,
+) -> io::Result<()> {
     // Write the time index first, so that it always covers every entry of the offset index.
-    let times = (indexes.times.bytes_from(known.times), there.times * time_index::ENTRY_LEN);
-    let offsets = (indexes.offsets.bytes_from(known.offsets), there.offsets * offset_index::ENTRY_LEN);
-    for (file, (bytes, at)) in [(SegmentFile::TimeIndex, times), (SegmentFile::OffsetIndex, offsets)] {
-        let mode = if at == 0 { OpenMode::Create } else { OpenMode::Write };
-        place.disk.open(&place.path(file), mode)?.write_at(&bytes, at as u64)?;
+    let times = (indexes.times.bytes_from(in_memory.times), in_files.times * time_index::ENTRY_LEN);
+    let offsets = (indexes.offsets.bytes_from(in_memory.offsets), in_files.offsets * offset_index::ENTRY_LEN);
+    for (file, (bytes, position)) in [(SegmentFile::TimeIndex, times), (SegmentFile::OffsetIndex, offsets)] {
+        let mode = if position == 0 { OpenMode::Create } else { OpenMode::Write };
+        context.disk.open(&context.path(file), mode)?.write_at(&bytes, position as u64)?;
     }
     Ok(())
 }
@@ -88,11 +93,11 @@ fn append(place: &SegmentPlace, indexes: &Indexes, known: Counts, there: Counts)
 /// Finds the last batch listed in the index files of a `.log` file of `len` bytes. Returns the boundary before that
 /// batch and the state needed to continue indexing, or `None` if the files are missing or do not match the log.
 pub(super) fn last_indexed(
-    place: &SegmentPlace,
-    headers: &mut Headers<'_>,
+    context: &SegmentContext,
+    headers: &mut HeaderReader<'_>,
     len: FilePos,
-) -> io::Result<Option<(End, Indexer, Indexes, IndexFiles)>> {
-    let tail = |file, entry_len| read_tail(&*place.disk, &place.path(file), entry_len, TAIL);
+) -> io::Result<Option<(SegmentEnd, Indexer, Indexes, IndexFiles)>> {
+    let tail = |file, entry_len| read_tail(&*context.disk, &context.path(file), entry_len, TAIL_ENTRIES);
     let tails = tail(SegmentFile::OffsetIndex, offset_index::ENTRY_LEN)
         .zip(tail(SegmentFile::TimeIndex, time_index::ENTRY_LEN));
     let Some(((offsets, offsets_before), (times, times_before))) = tails else { return Ok(None) };
@@ -110,17 +115,17 @@ pub(super) fn last_indexed(
         None => return Ok(None),
     };
     let span = BatchSpan { from, through: last.relative_offset };
-    if !span.has_maximum(largest, place.base, headers)? {
+    if !span.has_maximum(largest, context.base, headers)? {
         return Ok(None);
     }
-    let found = before_damage(headers.at(last.file_pos))?;
-    let named = place.base.saturating_add(Offset::from(last.relative_offset));
-    let Some(batch) = found.filter(|batch| batch.last_offset() == named) else { return Ok(None) };
-    let from = End { offset: batch.base_offset(), file_pos: last.file_pos };
-    let indexer = Indexer::resume(place.index_interval, &indexes, last.file_pos);
-    let known = Counts { offsets: indexes.offsets.len(), times: indexes.times.len() };
-    let there = Counts { offsets: offsets_before + known.offsets, times: times_before + known.times };
-    Ok(Some((from, indexer, indexes, IndexFiles { there, known, due: last.file_pos.saturating_add(1) })))
+    let found = ignore_damage(headers.at(last.file_pos))?;
+    let indexed_offset = context.base.saturating_add(Offset::from(last.relative_offset));
+    let Some(batch) = found.filter(|batch| batch.last_offset() == indexed_offset) else { return Ok(None) };
+    let from = SegmentEnd { offset: batch.base_offset(), file_pos: last.file_pos };
+    let indexer = Indexer::resume(context.index_interval, &indexes, last.file_pos);
+    let in_memory = EntryCounts { offsets: indexes.offsets.len(), times: indexes.times.len() };
+    let in_files = EntryCounts { offsets: offsets_before + in_memory.offsets, times: times_before + in_memory.times };
+    Ok(Some((from, indexer, indexes, IndexFiles { in_files, in_memory, due: last.file_pos.saturating_add(1) })))
 }
 
 /// Returns the offset after the last batch of the segment at `base`, or `None` if its headers are corrupt. Reads only the
@@ -128,20 +133,20 @@ pub(super) fn last_indexed(
 pub(crate) fn end_offset(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Result<Option<Offset>> {
     let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
     let Ok(len) = FilePos::try_from(file.len()?) else { return Ok(None) };
-    let bytes = FileBytes::of_whole(ReadMode::Pread, file, len)?;
-    let mut headers = Headers::new(&bytes, End { offset: base, file_pos: len });
+    let bytes = FileBytes::with_fixed_len(ReadMode::Pread, file, len)?;
+    let mut headers = HeaderReader::new(&bytes, SegmentEnd { offset: base, file_pos: len });
     let tail = read_tail(disk, &segment_path(dir, base, SegmentFile::OffsetIndex), offset_index::ENTRY_LEN, 1);
-    let mut end = End { offset: base, file_pos: 0 };
+    let mut end = SegmentEnd { offset: base, file_pos: 0 };
     if let Some(entry) = tail.and_then(|(tail, _)| OffsetIndex::from_bytes(&tail, len)?.last())
-        && let Some(batch) = before_damage(headers.at(entry.file_pos))?
+        && let Some(batch) = ignore_damage(headers.at(entry.file_pos))?
         && batch.last_offset() == base.saturating_add(Offset::from(entry.relative_offset))
     {
-        end = End { offset: batch.base_offset(), file_pos: entry.file_pos };
+        end = SegmentEnd { offset: batch.base_offset(), file_pos: entry.file_pos };
     }
-    while let Some(batch) = before_damage(headers.at(end.file_pos))?
+    while let Some(batch) = ignore_damage(headers.at(end.file_pos))?
         && follows(batch, end.offset, Offset::MAX)
     {
-        end = End { offset: batch.next_offset(), file_pos: end.file_pos + batch.size() as FilePos };
+        end = SegmentEnd { offset: batch.next_offset(), file_pos: end.file_pos + batch.size() as FilePos };
     }
     Ok((end.file_pos == len).then_some(end.offset))
 }

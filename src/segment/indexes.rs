@@ -44,13 +44,13 @@ impl Indexer {
     ///
     /// As in Kafka's `LogSegment.append`, an entry is due if more than the interval was written **before** this batch.
     /// The first batch therefore never has one.
-    pub(crate) fn note(&mut self, base: Offset, file_pos: FilePos, batch: &BatchHeader, indexes: &Indexes) {
+    pub(crate) fn index_batch(&mut self, base: Offset, file_pos: FilePos, batch: &BatchHeader, indexes: &Indexes) {
         let relative = relative_last_offset(base, batch);
-        self.note_time(base, batch);
+        self.update_largest_timestamp(base, batch);
         if self.bytes_since > u64::from(self.interval) {
             // Add the time entry first: readers load the offset index first, and must then find a time index that is at
             // least as recent.
-            self.note_end(indexes);
+            self.add_time_entry(indexes);
             indexes.offsets.push(relative, file_pos);
             self.bytes_since = 0;
         }
@@ -58,7 +58,7 @@ impl Indexer {
     }
 
     /// Updates the largest timestamp with that of `batch`.
-    pub(super) fn note_time(&mut self, base: Offset, batch: &BatchHeader) {
+    pub(super) fn update_largest_timestamp(&mut self, base: Offset, batch: &BatchHeader) {
         if batch.max_timestamp() > self.largest.0 {
             self.largest = (batch.max_timestamp(), relative_last_offset(base, batch));
         }
@@ -71,7 +71,7 @@ impl Indexer {
 
     /// Adds a time index entry for the largest timestamp so far, unless it exists. Every sealed segment ends with such
     /// an entry.
-    pub(crate) fn note_end(&self, indexes: &Indexes) {
+    pub(crate) fn add_time_entry(&self, indexes: &Indexes) {
         if self.largest.0 > NO_TIMESTAMP {
             indexes.times.push(self.largest.0, self.largest.1);
         }
@@ -87,7 +87,7 @@ fn relative_last_offset(base: Offset, batch: &BatchHeader) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Batch, BatchBuilder, Compression, assign};
+    use crate::record::{Batch, BatchBuilder, Compression, assign_offsets};
 
     /// Appends batches of equal size with these timestamps and returns the indexes.
     fn index_batches(interval: u32, timestamps: &[Timestamp]) -> (Indexes, FilePos) {
@@ -98,13 +98,13 @@ mod tests {
             builder.clear();
             builder.push(*timestamp, None, Some(&[0; 39]), std::iter::empty());
             let bytes = builder.finish(Compression::None, None).unwrap();
-            assign(bytes, offset as Offset, 0);
+            assign_offsets(bytes, offset as Offset, 0);
             let batch = Batch::first(bytes).unwrap().unwrap();
             size = batch.size() as FilePos;
-            indexer.note(0, file_pos, &batch, &indexes);
+            indexer.index_batch(0, file_pos, &batch, &indexes);
             file_pos += size;
         }
-        indexer.note_end(&indexes);
+        indexer.add_time_entry(&indexes);
         (indexes, size)
     }
 

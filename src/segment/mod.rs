@@ -48,17 +48,17 @@ mod segment;
 mod time_check;
 mod time_index;
 
-pub(crate) use end::End;
+pub(crate) use end::SegmentEnd;
 pub(crate) use follower::SegmentFollower;
-pub(crate) use header_scan::{Skim, skim};
+pub(crate) use header_scan::{HeaderScan, scan_headers};
 pub(crate) use headers::{DamageAt, ReadFailure};
 pub(crate) use index_files::end_offset;
 pub(crate) use indexes::{Indexer, Indexes};
 pub(crate) use names::{CLEANED, SWAP, SegmentFile, segment_path, with_suffix};
-pub(crate) use reader::{Readers, SegmentReader, bad_offsets, follows};
-pub(crate) use replacement::Replacement;
+pub(crate) use reader::{ReaderToken, SegmentReader, bad_offsets, follows};
+pub(crate) use replacement::ReplacementSegment;
 pub(crate) use scan::{
-    Damage, STORED_MAX, Scan, ScanOffsets, announces_batch, data_end, find_batch_behind, holds_batch_behind, scan,
-    scan_until, scan_whole,
+    Damage, MAPPED_APPEND_MAX, ScanOffsets, ScanResult, data_end, find_batch_after, has_batch_after,
+    has_nonzero_header, scan, scan_until, scan_valid_prefix,
 };
-pub(crate) use segment::{Room, Segment, SegmentPlace, SegmentWriter};
+pub(crate) use segment::{AppendOptions, Segment, SegmentContext, SegmentWriter};

@@ -26,7 +26,7 @@ pub(super) struct OffsetIndex {
 impl OffsetIndex {
     /// Appends an entry, or skips it if it does not exceed the last one. The index may be sparse, but must stay sorted.
     pub(super) fn push(&self, relative_offset: u32, file_pos: FilePos) {
-        let last = self.entries.len().checked_sub(1).and_then(|at| self.entries.get(at));
+        let last = self.entries.len().checked_sub(1).and_then(|index| self.entries.get(index));
         if last.is_none_or(|last| offset_of(last) < relative_offset && file_pos_of(last) < file_pos) {
             self.entries.push(u64::from(relative_offset) << 32 | u64::from(file_pos));
         }
@@ -42,10 +42,10 @@ impl OffsetIndex {
     /// Estimates the number of entries at or below an offset by linear interpolation. If records are of similar size, a
     /// search from this estimate touches few entries regardless of the index size.
     fn guess(&self, relative_offset: u32) -> Option<usize> {
-        let last_at = self.entries.len().checked_sub(1)?; // read once: the writer may add the first entry concurrently
-        let (first, last) = (offset_of(self.entries.get(0)?), offset_of(self.entries.get(last_at)?));
+        let last_index = self.entries.len().checked_sub(1)?; // read once: the writer may add the first entry concurrently
+        let (first, last) = (offset_of(self.entries.get(0)?), offset_of(self.entries.get(last_index)?));
         let above_first = u64::from(relative_offset.checked_sub(first)?);
-        Some((above_first * last_at as u64 / u64::from(last - first).max(1)) as usize + 1)
+        Some((above_first * last_index as u64 / u64::from(last - first).max(1)) as usize + 1)
     }
 
     /// Returns the last entry whose batch starts at or before `file_pos`.
@@ -65,8 +65,8 @@ impl OffsetIndex {
         self.before(self.entries.len())
     }
 
-    fn before(&self, at: usize) -> Option<IndexEntry> {
-        let entry = self.entries.get(at.checked_sub(1)?)?;
+    fn before(&self, index: usize) -> Option<IndexEntry> {
+        let entry = self.entries.get(index.checked_sub(1)?)?;
         Some(IndexEntry { relative_offset: offset_of(entry), file_pos: file_pos_of(entry) })
     }
 
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn lookup_finds_largest_entry_at_or_below_offset() {
         for count in [0, 1, 2, 1023, 1024, 1025, 1026, 5000] {
-            let entries: Vec<_> = (0..count).map(|at| (at * 10 + 9, at * 4096 + 100)).collect();
+            let entries: Vec<_> = (0..count).map(|index| (index * 10 + 9, index * 4096 + 100)).collect();
             let index = index_of(&entries);
             for target in (0..count * 10 + 30).step_by(if count > 1000 { 7 } else { 1 }) {
                 let (below, above) = index.lookup(target);

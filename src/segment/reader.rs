@@ -4,12 +4,12 @@ use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
-use super::end::End;
-use super::headers::{DamageAt, Headers, ReadFailure, before_damage};
+use super::end::SegmentEnd;
+use super::headers::{DamageAt, HeaderReader, ReadFailure, ignore_damage};
 use super::indexes::{Indexer, Indexes};
 use super::names::SegmentFile;
 use super::offset_index::{IndexEntry, OffsetIndex};
-use super::segment::SegmentPlace;
+use super::segment::SegmentContext;
 use super::time_check;
 use super::time_index::TimeIndex;
 use crate::record::{Batch, BatchHeader, HEADER_LEN, Malformed};
@@ -21,29 +21,29 @@ use crate::types::{FilePos, Offset, Timestamp};
 /// recently. Every slice that a caller holds keeps it alive.
 #[derive(Debug)]
 pub(crate) struct SegmentReader {
-    place: Arc<SegmentPlace>,
+    context: Arc<SegmentContext>,
     bytes: Arc<FileBytes>,
     /// The segment's end when this reader was created. It is still current, unless the indexes were passed to the
     /// constructor.
-    end: End,
+    end: SegmentEnd,
     /// Loaded on the first lookup. An active segment passes its indexes to the constructor instead.
     indexes: OnceLock<Arc<Indexes>>,
     /// Held by the thread that loads or rebuilds the indexes.
-    making_indexes: Mutex<()>,
+    index_load_lock: Mutex<()>,
     /// Cached maximum timestamp of the first batch, which never changes.
     first_timestamp: OnceLock<Timestamp>,
-    _counted: Arc<Readers>,
+    _token: Arc<ReaderToken>,
 }
 
 /// Maps of at least this many bytes are unmapped on a background thread.
-const LARGE: FilePos = 16 << 20;
+const BACKGROUND_UNMAP_MIN: FilePos = 16 << 20;
 
 impl Drop for SegmentReader {
     fn drop(&mut self) {
-        if self.bytes.is_mapped() && self.bytes.capacity() >= LARGE {
+        if self.bytes.is_mapped() && self.bytes.capacity() >= BACKGROUND_UNMAP_MIN {
             // This reader's own reference is dropped right after, normally before the background thread drops the
             // clone.
-            self.place.open_files.garbage.throw(Arc::clone(&self.bytes));
+            self.context.open_files.drop_queue.defer(Arc::clone(&self.bytes));
         }
     }
 }
@@ -51,37 +51,37 @@ impl Drop for SegmentReader {
 /// A token that exists as long as any reader of a segment does. A segment can have several readers, if one was evicted
 /// while slices of it were still held.
 #[derive(Debug)]
-pub(crate) struct Readers;
+pub(crate) struct ReaderToken;
 
 impl SegmentReader {
     /// Creates a reader of `bytes`, which must cover the segment's `.log` file at least up to `end`.
     pub(super) fn new(
-        place: SegmentPlace,
-        readers: Arc<Readers>,
+        context: SegmentContext,
+        readers: Arc<ReaderToken>,
         bytes: Arc<FileBytes>,
-        end: End,
+        end: SegmentEnd,
         indexes: Option<Arc<Indexes>>,
     ) -> Self {
         let indexes = indexes.map(OnceLock::from).unwrap_or_default();
         SegmentReader {
-            place: Arc::new(place),
+            context: Arc::new(context),
             bytes,
             end,
             indexes,
-            making_indexes: Mutex::new(()),
+            index_load_lock: Mutex::new(()),
             first_timestamp: OnceLock::new(),
-            _counted: readers,
+            _token: readers,
         }
     }
 
     /// Returns the segment's base offset.
     pub(crate) fn base(&self) -> Offset {
-        self.place.base
+        self.context.base
     }
 
     /// Returns the segment's location and settings.
-    pub(crate) fn place(&self) -> &Arc<SegmentPlace> {
-        &self.place
+    pub(crate) fn context(&self) -> &Arc<SegmentContext> {
+        &self.context
     }
 
     /// Returns whether the bytes are mapped, so that they can be [borrowed](SegmentReader::mapped) for the lifetime of
@@ -116,8 +116,8 @@ impl SegmentReader {
 
     /// Returns a reader of the batch headers before `end`.
     #[inline]
-    pub(crate) fn headers(&self, end: End) -> Headers<'_> {
-        Headers::new(&self.bytes, end)
+    pub(crate) fn headers(&self, end: SegmentEnd) -> HeaderReader<'_> {
+        HeaderReader::new(&self.bytes, end)
     }
 
     /// Returns the bytes of the batch at `file_pos` with the given header. They are not validated; parse them with
@@ -128,15 +128,15 @@ impl SegmentReader {
 
     /// Like [`find`](SegmentReader::find), but also returns whether an index entry confirmed the batch's last offset.
     #[inline]
-    pub(crate) fn find_vouched(
+    pub(crate) fn find_with_index_check(
         &self,
         offset: Offset,
-        end: End,
+        end: SegmentEnd,
     ) -> Result<Option<(FilePos, BatchHeader, bool)>, ReadFailure> {
         let index = &self.indexes()?.offsets;
         let (below, above) = index.lookup(self.relative(offset));
-        self.bring_near(below, above, offset);
-        if let Some((file_pos, batch)) = self.found_by(below, above, offset, &mut self.headers(end))? {
+        self.prefetch_headers(below, above, offset);
+        if let Some((file_pos, batch)) = self.find_at_entry_above(below, above, offset, &mut self.headers(end))? {
             return Ok(Some((file_pos, batch, true)));
         }
         Ok(self.find_from(index, below, offset, end)?.map(|(file_pos, batch)| (file_pos, batch, false)))
@@ -145,17 +145,17 @@ impl SegmentReader {
     /// Prefetches the headers between the index entry below `offset` and its batch, so that their cache misses overlap
     /// instead of occurring one by one. Does nothing if batches are large, because there are few headers to scan then.
     #[inline]
-    fn bring_near(&self, below: Option<IndexEntry>, above: Option<IndexEntry>, offset: Offset) {
-        const MOST: FilePos = 8192;
+    fn prefetch_headers(&self, below: Option<IndexEntry>, above: Option<IndexEntry>, offset: Offset) {
+        const PREFETCH_MAX: FilePos = 8192;
         let (Some(below), Some(above)) = (below, above) else { return };
         let bytes = above.file_pos - below.file_pos;
-        if bytes <= MOST {
+        if bytes <= PREFETCH_MAX {
             // Estimate the distance to the end of the target batch, assuming that all batches between the entries have
             // the same size.
             let offsets = u64::from((above.relative_offset - below.relative_offset).max(1));
-            let passed = u64::from(self.relative(offset) - below.relative_offset) + 1;
-            let way = (u64::from(bytes) * passed / offsets) as FilePos;
-            let range = below.file_pos..below.file_pos + way.min(bytes);
+            let offsets_to_target = u64::from(self.relative(offset) - below.relative_offset) + 1;
+            let distance = (u64::from(bytes) * offsets_to_target / offsets) as FilePos;
+            let range = below.file_pos..below.file_pos + distance.min(bytes);
             prefetch(self.mapped(range).unwrap_or_default());
         }
     }
@@ -164,7 +164,7 @@ impl SegmentReader {
     ///
     /// The CRC does not cover base offsets, so a base offset that does not follow from the previous batch counts as
     /// corruption. Such a batch does not hide later ones, because its size still leads to the next batch.
-    pub(crate) fn find(&self, offset: Offset, end: End) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
+    pub(crate) fn find(&self, offset: Offset, end: SegmentEnd) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         self.find_by(&self.indexes()?.offsets, offset, end)
     }
 
@@ -172,7 +172,7 @@ impl SegmentReader {
         &self,
         index: &OffsetIndex,
         offset: Offset,
-        end: End,
+        end: SegmentEnd,
     ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         self.find_from(index, index.lookup(self.relative(offset)).0, offset, end)
     }
@@ -183,7 +183,7 @@ impl SegmentReader {
         index: &OffsetIndex,
         below: Option<IndexEntry>,
         offset: Offset,
-        end: End,
+        end: SegmentEnd,
     ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         let relative = self.relative(offset);
         let mut headers = self.headers(end);
@@ -192,36 +192,36 @@ impl SegmentReader {
         let entry = below.filter(|entry| entry.file_pos < end.file_pos);
         let entry = entry.or_else(|| index.entry_before(end.file_pos.checked_sub(1)?));
         let entry = entry.filter(|entry| entry.relative_offset <= relative);
-        let begin = self.checked(entry, &mut headers)?.unwrap_or(self.beginning());
-        let (begin, mut passed) = headers.pass_over(begin, offset);
-        let (mut file_pos, mut expected) = (begin.file_pos, begin.offset);
-        let mut astray = None;
+        let start = self.verify_entry(entry, &mut headers)?.unwrap_or(self.start());
+        let (start, mut previous_pos) = headers.skip_to(start, offset);
+        let (mut file_pos, mut expected) = (start.file_pos, start.offset);
+        let mut first_mismatch = None;
         while let Some(batch) = headers.at(file_pos)? {
-            let follows = follows(batch, expected, self.place.gaps_below);
-            let behind = expected.saturating_add(Offset::from(batch.last_offset_delta())).saturating_add(1);
-            let next = if follows { batch.next_offset() } else { behind };
+            let follows = follows(batch, expected, self.context.gaps_below);
+            let inferred_next = expected.saturating_add(Offset::from(batch.last_offset_delta())).saturating_add(1);
+            let next = if follows { batch.next_offset() } else { inferred_next };
             if offset < next {
                 if !follows {
                     return Err(DamageAt { file_pos, malformed: bad_offsets(batch) }.into());
                 }
                 let found = *batch;
                 if offset < found.base_offset() {
-                    self.check_before_gap(passed, &mut headers)?;
+                    self.check_before_gap(previous_pos, &mut headers)?;
                 }
                 return Ok(Some((file_pos, found)));
             }
             if !follows {
-                astray.get_or_insert(DamageAt { file_pos, malformed: bad_offsets(batch) });
+                first_mismatch.get_or_insert(DamageAt { file_pos, malformed: bad_offsets(batch) });
             }
-            passed = Some(file_pos);
+            previous_pos = Some(file_pos);
             file_pos += batch.size() as FilePos;
             expected = next;
         }
-        if let Some(damage) = astray {
+        if let Some(damage) = first_mismatch {
             return Err(damage.into()); // later offsets may have been miscounted, so the target may have been skipped
         }
-        if offset < self.place.gaps_below {
-            self.check_before_gap(passed, &mut headers)?;
+        if offset < self.context.gaps_below {
+            self.check_before_gap(previous_pos, &mut headers)?;
         }
         Ok(None)
     }
@@ -229,90 +229,96 @@ impl SegmentReader {
     /// Verifies the CRC of the batch at `file_pos`, which precedes an offset that no batch contains. In a compacted
     /// log, only the CRC distinguishes a real gap from a corrupt last offset delta that hides the offset.
     #[cold]
-    fn check_before_gap(&self, file_pos: Option<FilePos>, headers: &mut Headers<'_>) -> Result<(), ReadFailure> {
+    fn check_before_gap(&self, file_pos: Option<FilePos>, headers: &mut HeaderReader<'_>) -> Result<(), ReadFailure> {
         let Some(file_pos) = file_pos else { return Ok(()) };
         let Some(header) = headers.at(file_pos)?.copied() else { return Ok(()) };
         let bytes = self.batch_bytes(file_pos, &header)?;
-        let checked = Batch::first(&bytes).and_then(|batch| batch.map_or(Ok(()), |batch| batch.verify_crc()));
-        checked.map_err(|malformed| DamageAt { file_pos, malformed }.into())
+        let verify_entry = Batch::first(&bytes).and_then(|batch| batch.map_or(Ok(()), |batch| batch.verify_crc()));
+        verify_entry.map_err(|malformed| DamageAt { file_pos, malformed }.into())
     }
 
     /// Returns the batch of the index entry `above`, if it contains `offset`. This is a shortcut for batches that are
     /// larger than the index interval: it avoids reading the header at `below`, which doubles the cost of a random
     /// read. It is skipped for small batches, where it would rarely succeed.
     #[inline]
-    fn found_by(
+    fn find_at_entry_above(
         &self,
         below: Option<IndexEntry>,
         above: Option<IndexEntry>,
         offset: Offset,
-        headers: &mut Headers<'_>,
+        headers: &mut HeaderReader<'_>,
     ) -> io::Result<Option<(FilePos, BatchHeader)>> {
         let Some(above) = above else { return Ok(None) };
         let between = above.file_pos - below.map_or(0, |below| below.file_pos);
-        if between / 2 < self.place.index_interval {
+        if between / 2 < self.context.index_interval {
             return Ok(None);
         }
-        let named = self.base().saturating_add(Offset::from(above.relative_offset));
-        let batch = before_damage(headers.at(above.file_pos))?;
-        let batch = batch.filter(|batch| batch.last_offset() == named && batch.base_offset() <= offset);
-        Ok(batch.filter(|_| offset <= named).map(|batch| (above.file_pos, *batch)))
+        let indexed_offset = self.base().saturating_add(Offset::from(above.relative_offset));
+        let batch = ignore_damage(headers.at(above.file_pos))?;
+        let batch = batch.filter(|batch| batch.last_offset() == indexed_offset && batch.base_offset() <= offset);
+        Ok(batch.filter(|_| offset <= indexed_offset).map(|batch| (above.file_pos, *batch)))
     }
 
     /// Returns the last batch boundary at most `limit` bytes after the start of the batch `first`, which is at
     /// `file_pos`. The result always includes `first`, and never extends past `end` or a visibly corrupt header.
-    pub(crate) fn boundary(&self, file_pos: FilePos, first: &BatchHeader, limit: usize, end: End) -> io::Result<End> {
+    pub(crate) fn boundary(
+        &self,
+        file_pos: FilePos,
+        first: &BatchHeader,
+        limit: usize,
+        end: SegmentEnd,
+    ) -> io::Result<SegmentEnd> {
         let target = u64::from(file_pos).saturating_add(limit as u64);
         if u64::from(end.file_pos) <= target {
             return Ok(end);
         }
         let target = target as FilePos; // below end.file_pos, so it fits
-        let first_end = End { offset: first.next_offset(), file_pos: file_pos + first.size() as FilePos };
+        let first_end = SegmentEnd { offset: first.next_offset(), file_pos: file_pos + first.size() as FilePos };
         if target < first_end.file_pos.saturating_add(HEADER_LEN as FilePos) {
             return Ok(first_end); // no other batch fits, so avoid reading further
         }
         let mut headers = self.headers(end);
         let entry = self.indexes()?.offsets.entry_before(target).filter(|entry| first_end.file_pos < entry.file_pos);
-        let mut at = self.checked(entry, &mut headers)?.unwrap_or(first_end);
-        while let Some(batch) = before_damage(headers.at(at.file_pos))? {
-            let next = at.file_pos + batch.size() as FilePos;
+        let mut position = self.verify_entry(entry, &mut headers)?.unwrap_or(first_end);
+        while let Some(batch) = ignore_damage(headers.at(position.file_pos))? {
+            let next = position.file_pos + batch.size() as FilePos;
             if next > target {
                 break;
             }
-            at = End { offset: batch.next_offset(), file_pos: next };
+            position = SegmentEnd { offset: batch.next_offset(), file_pos: next };
         }
-        Ok(at)
+        Ok(position)
     }
 
     /// Checks, without any device I/O, whether the `len` bytes from `offset` and the headers needed to find them are in
     /// the page cache. If so, returns how many of the `len` bytes lie beyond `end`.
-    pub(crate) fn is_cached(&self, offset: Offset, len: usize, end: End) -> Option<usize> {
-        let (range, left) = self.span(self.indexes_made()?, offset, len, end);
-        self.bytes.is_cached(range).then_some(left)
+    pub(crate) fn is_cached(&self, offset: Offset, len: usize, end: SegmentEnd) -> Option<usize> {
+        let (range, beyond_end) = self.read_range(self.indexes_if_loaded()?, offset, len, end);
+        self.bytes.is_cached(range).then_some(beyond_end)
     }
 
     /// Loads the `len` bytes from `offset`, and the headers needed to find them, into the page cache. Returns how many
     /// of the `len` bytes lie beyond `end`.
-    pub(crate) fn warm_up(&self, offset: Offset, len: usize, end: End) -> io::Result<usize> {
-        let (range, left) = self.span(self.indexes()?, offset, len, end);
+    pub(crate) fn warm_up(&self, offset: Offset, len: usize, end: SegmentEnd) -> io::Result<usize> {
+        let (range, beyond_end) = self.read_range(self.indexes()?, offset, len, end);
         self.bytes.warm_up(range)?;
-        Ok(left)
+        Ok(beyond_end)
     }
 
     /// Returns a file range that, according to the index, covers the `len` bytes from `offset` and the whole batch that
     /// contains `offset`. Also returns how many of the `len` bytes lie beyond `end`.
     ///
     /// That batch starts between the index entries below and above `offset`, and ends before the entry after those.
-    fn span(&self, indexes: &Indexes, offset: Offset, len: usize, end: End) -> (Range<FilePos>, usize) {
+    fn read_range(&self, indexes: &Indexes, offset: Offset, len: usize, end: SegmentEnd) -> (Range<FilePos>, usize) {
         let (below, above) = indexes.offsets.lookup(self.relative(offset));
-        let seen = |entry: Option<IndexEntry>| entry.filter(|entry| entry.file_pos < end.file_pos);
-        let from = seen(below).map_or(0, |entry| entry.file_pos);
-        let latest = seen(above).map_or(end.file_pos, |entry| entry.file_pos);
-        let wanted = latest.saturating_add(FilePos::try_from(len).unwrap_or(FilePos::MAX).max(1));
-        let to = seen(indexes.offsets.entry_from(wanted)).map_or(end.file_pos, |entry| entry.file_pos);
+        let visible = |entry: Option<IndexEntry>| entry.filter(|entry| entry.file_pos < end.file_pos);
+        let from = visible(below).map_or(0, |entry| entry.file_pos);
+        let latest = visible(above).map_or(end.file_pos, |entry| entry.file_pos);
+        let target = latest.saturating_add(FilePos::try_from(len).unwrap_or(FilePos::MAX).max(1));
+        let to = visible(indexes.offsets.entry_from(target)).map_or(end.file_pos, |entry| entry.file_pos);
         // A fetch also reads the header of the following batch.
         let to = to.saturating_add(HEADER_LEN as FilePos).min(end.file_pos);
-        (from..to, if wanted <= end.file_pos { 0 } else { len.saturating_sub((end.file_pos - latest) as usize) })
+        (from..to, if target <= end.file_pos { 0 } else { len.saturating_sub((end.file_pos - latest) as usize) })
     }
 
     /// Asks the kernel to read ahead from `from` to `to`, limited to the written bytes. Returns the end of the
@@ -330,24 +336,28 @@ impl SegmentReader {
     }
 
     /// Returns the boundary before the first batch.
-    fn beginning(&self) -> End {
-        End { offset: self.base(), file_pos: 0 }
+    fn start(&self) -> SegmentEnd {
+        SegmentEnd { offset: self.base(), file_pos: 0 }
     }
 
     /// Returns the boundary before the batch that `entry` points to, if that batch really has the entry's offset. Index
     /// entries are only hints and must be verified.
     #[inline]
-    fn checked(&self, entry: Option<IndexEntry>, headers: &mut Headers<'_>) -> io::Result<Option<End>> {
+    fn verify_entry(
+        &self,
+        entry: Option<IndexEntry>,
+        headers: &mut HeaderReader<'_>,
+    ) -> io::Result<Option<SegmentEnd>> {
         let Some(entry) = entry else { return Ok(None) };
-        let batch = before_damage(headers.at(entry.file_pos))?;
-        let named = self.base().saturating_add(Offset::from(entry.relative_offset));
-        let batch = batch.filter(|batch| batch.last_offset() == named);
-        Ok(batch.map(|batch| End { offset: batch.base_offset(), file_pos: entry.file_pos }))
+        let batch = ignore_damage(headers.at(entry.file_pos))?;
+        let indexed_offset = self.base().saturating_add(Offset::from(entry.relative_offset));
+        let batch = batch.filter(|batch| batch.last_offset() == indexed_offset);
+        Ok(batch.map(|batch| SegmentEnd { offset: batch.base_offset(), file_pos: entry.file_pos }))
     }
 
     /// Returns the maximum timestamp of the first batch, or `None` if it has none or cannot be read. The value is
     /// cached, because every append asks for it.
-    pub(crate) fn first_timestamp(&self, end: End) -> Option<Timestamp> {
+    pub(crate) fn first_timestamp(&self, end: SegmentEnd) -> Option<Timestamp> {
         let first = match self.first_timestamp.get() {
             Some(first) => *first,
             None => {
@@ -361,16 +371,16 @@ impl SegmentReader {
 
     /// Returns the largest timestamp before `end`, if any record has one, and the relative last offset of the first
     /// batch that has it.
-    pub(super) fn largest_timestamp(&self, end: End) -> io::Result<Option<(Timestamp, u32)>> {
+    pub(super) fn largest_timestamp(&self, end: SegmentEnd) -> io::Result<Option<(Timestamp, u32)>> {
         let indexes = self.indexes()?;
         // An active segment has no final time entry, so also scan the batches after the last index entry. Read the
         // offset index first: a time entry that is read afterward is at least as recent, so no batch is missed.
-        let mut at = indexes.offsets.last().map_or(0, |entry| entry.file_pos);
-        let mut indexer = Indexer::resume(self.place.index_interval, indexes, end.file_pos);
+        let mut position = indexes.offsets.last().map_or(0, |entry| entry.file_pos);
+        let mut indexer = Indexer::resume(self.context.index_interval, indexes, end.file_pos);
         let mut headers = self.headers(end);
-        while let Some(batch) = before_damage(headers.at(at))? {
-            indexer.note_time(self.base(), batch);
-            at += batch.size() as FilePos;
+        while let Some(batch) = ignore_damage(headers.at(position))? {
+            indexer.update_largest_timestamp(self.base(), batch);
+            position += batch.size() as FilePos;
         }
         Ok(indexer.largest())
     }
@@ -381,12 +391,12 @@ impl SegmentReader {
         &self,
         timestamp: Timestamp,
         offset: Offset,
-        end: End,
+        end: SegmentEnd,
     ) -> Result<FilePos, ReadFailure> {
         let indexes = self.indexes()?;
         let mut entry = indexes.times.lookup(timestamp);
         if let Some(found) = entry
-            && !self.is_time_of_batch(&indexes.offsets, found, end)?
+            && !self.time_entry_matches(&indexes.offsets, found, end)?
         {
             entry = None;
         }
@@ -396,45 +406,45 @@ impl SegmentReader {
 
     /// Returns whether `entry` is the correct last entry of the time index: it matches its batch, and no later batch
     /// has a larger timestamp.
-    fn is_last_time(&self, index: &OffsetIndex, entry: (Timestamp, u32), end: End) -> io::Result<bool> {
+    fn is_last_time_entry(&self, index: &OffsetIndex, entry: (Timestamp, u32), end: SegmentEnd) -> io::Result<bool> {
         let offset = self.base() + Offset::from(entry.1);
-        if !self.is_time_of_batch(index, entry, end)? {
+        if !self.time_entry_matches(index, entry, end)? {
             return Ok(false);
         }
-        let Some((mut at, _)) = before_damage(self.find_by(index, offset, end))? else { return Ok(false) };
+        let Some((mut position, _)) = ignore_damage(self.find_by(index, offset, end))? else { return Ok(false) };
         let mut headers = self.headers(end);
-        while let Some(batch) = before_damage(headers.at(at))? {
+        while let Some(batch) = ignore_damage(headers.at(position))? {
             if batch.max_timestamp() > entry.0 {
                 return Ok(false);
             }
-            at += batch.size() as FilePos;
+            position += batch.size() as FilePos;
         }
         Ok(true)
     }
 
     /// Returns whether the log has a batch with the timestamp and offset of a time index entry. Index entries are only
     /// hints and must be verified.
-    fn is_time_of_batch(&self, index: &OffsetIndex, entry: (Timestamp, u32), end: End) -> io::Result<bool> {
+    fn time_entry_matches(&self, index: &OffsetIndex, entry: (Timestamp, u32), end: SegmentEnd) -> io::Result<bool> {
         let (timestamp, relative) = entry;
         let offset = self.base() + Offset::from(relative);
-        let found = before_damage(self.find_by(index, offset, end))?;
+        let found = ignore_damage(self.find_by(index, offset, end))?;
         Ok(found.is_some_and(|(_, batch)| batch.base_offset() <= offset && batch.max_timestamp() == timestamp))
     }
 
     /// Returns the position and header of the last batch before `end`.
-    pub(crate) fn last_batch(&self, end: End) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
+    pub(crate) fn last_batch(&self, end: SegmentEnd) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         let mut headers = self.headers(end);
-        let entry = self.checked(self.indexes()?.offsets.last(), &mut headers)?;
-        let (mut at, mut last) = (entry.map_or(0, |entry| entry.file_pos), None);
-        while let Some(batch) = headers.at(at)? {
-            last = Some((at, *batch));
-            at += batch.size() as FilePos;
+        let entry = self.verify_entry(self.indexes()?.offsets.last(), &mut headers)?;
+        let (mut position, mut last) = (entry.map_or(0, |entry| entry.file_pos), None);
+        while let Some(batch) = headers.at(position)? {
+            last = Some((position, *batch));
+            position += batch.size() as FilePos;
         }
         Ok(last)
     }
 
     /// Returns whether the last batch is complete, has a valid CRC, and ends exactly at `end`.
-    pub(crate) fn ends_with_its_last_batch(&self, end: End) -> io::Result<bool> {
+    pub(crate) fn has_valid_last_batch(&self, end: SegmentEnd) -> io::Result<bool> {
         let last = match self.last_batch(end) {
             Ok(Some(last)) => last,
             Ok(None) => return Ok(end.file_pos == 0 && end.offset == self.base()),
@@ -452,18 +462,18 @@ impl SegmentReader {
     pub(super) fn indexes(&self) -> io::Result<&Arc<Indexes>> {
         match self.indexes.get() {
             Some(indexes) => Ok(indexes),
-            None => self.make_indexes(),
+            None => self.load_or_rebuild_indexes(),
         }
     }
 
     /// Returns the indexes if they are already in memory, as they always are for an active segment.
-    pub(super) fn indexes_made(&self) -> Option<&Indexes> {
+    pub(super) fn indexes_if_loaded(&self) -> Option<&Indexes> {
         self.indexes.get().map(|indexes| &**indexes)
     }
 
     #[cold]
-    fn make_indexes(&self) -> io::Result<&Arc<Indexes>> {
-        let _making = self.making_indexes.lock();
+    fn load_or_rebuild_indexes(&self) -> io::Result<&Arc<Indexes>> {
+        let _guard = self.index_load_lock.lock();
         if let Some(indexes) = self.indexes.get() {
             return Ok(indexes);
         }
@@ -481,35 +491,35 @@ impl SegmentReader {
         let Some(indexes) = self.read_indexes() else { return Ok(None) };
         let mut headers = self.headers(end);
         let mut file_pos = match indexes.offsets.last() {
-            Some(entry) => match self.checked(Some(entry), &mut headers)? {
+            Some(entry) => match self.verify_entry(Some(entry), &mut headers)? {
                 Some(entry) => entry.file_pos,
                 None => return Ok(None),
             },
             None => 0,
         };
         let (last_entry, last_time) = (indexes.offsets.last(), indexes.times.last());
-        let mut indexer = Indexer::resume(self.place.index_interval, &indexes, file_pos);
+        let mut indexer = Indexer::resume(self.context.index_interval, &indexes, file_pos);
         while let Some(batch) = match headers.at(file_pos) {
             Err(ReadFailure::Damage(_)) => return Ok(None),
             Err(ReadFailure::Io(error)) => return Err(error),
             Ok(batch) => batch,
         } {
-            indexer.note(self.base(), file_pos, batch, &indexes);
+            indexer.index_batch(self.base(), file_pos, batch, &indexes);
             file_pos += batch.size() as FilePos;
             if indexes.offsets.last() != last_entry {
                 return Ok(None); // an entry is missing; this also limits the scan to one index interval
             }
         }
-        indexer.note_end(&indexes);
+        indexer.add_time_entry(&indexes);
         // Retention deletes the segment based on the last time entry, so verify it.
-        let is_right = match last_time {
-            Some(entry) => self.is_last_time(&indexes.offsets, entry, end)?,
+        let is_valid = match last_time {
+            Some(entry) => self.is_last_time_entry(&indexes.offsets, entry, end)?,
             None => true,
         };
-        let is_right = is_right
+        let is_valid = is_valid
             && indexes.times.last() == last_time
             && time_check::is_complete(&indexes, self.base(), &mut headers)?;
-        Ok(is_right.then_some(indexes))
+        Ok(is_valid.then_some(indexes))
     }
 
     /// Parses the index files. Returns `None` if they are unreadable or malformed, so that the caller rebuilds them.
@@ -522,26 +532,26 @@ impl SegmentReader {
     /// Builds the indexes from the batch headers. Stops at the first invalid header: a lookup beyond it scans from the
     /// last entry and reports the corruption itself.
     fn rebuild_indexes(&self) -> io::Result<Indexes> {
-        let (indexes, mut indexer) = (Indexes::default(), Indexer::new(self.place.index_interval));
+        let (indexes, mut indexer) = (Indexes::default(), Indexer::new(self.context.index_interval));
         let (mut file_pos, mut expected, mut headers) = (0, self.base(), self.headers(self.end));
-        while let Some(batch) = before_damage(headers.at(file_pos))? {
-            if !follows(batch, expected, self.place.gaps_below) {
+        while let Some(batch) = ignore_damage(headers.at(file_pos))? {
+            if !follows(batch, expected, self.context.gaps_below) {
                 break; // an entry for this batch would confirm a wrong offset
             }
-            indexer.note(self.base(), file_pos, batch, &indexes);
+            indexer.index_batch(self.base(), file_pos, batch, &indexes);
             file_pos += batch.size() as FilePos;
             expected = batch.next_offset();
         }
-        indexer.note_end(&indexes);
+        indexer.add_time_entry(&indexes);
         Ok(indexes)
     }
 
     fn read_file(&self, file: SegmentFile) -> io::Result<Vec<u8>> {
-        let file = self.place.disk.open(&self.place.path(file), OpenMode::Read)?;
+        let file = self.context.disk.open(&self.context.path(file), OpenMode::Read)?;
         let mut content = vec![0; usize::try_from(file.len()?).unwrap_or(usize::MAX)];
         let read = file.read_at(&mut content, 0)?;
         content.truncate(read);
-        if self.place.open_files.is_closed() {
+        if self.context.open_files.is_closed() {
             return Err(io::ErrorKind::NotFound.into()); // the file may be another broker's; rebuild from the batches
         }
         Ok(content)

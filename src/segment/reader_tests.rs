@@ -9,7 +9,7 @@ use crate::types::ReadMode;
 fn reader(count: Offset, len: usize) -> (tempfile::TempDir, SegmentReader) {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-    let place = SegmentPlace {
+    let context = SegmentContext {
         disk: Arc::clone(&disk),
         open_files: OpenFiles::new(1, 1),
         dir: dir.path().into(),
@@ -27,12 +27,12 @@ fn reader(count: Offset, len: usize) -> (tempfile::TempDir, SegmentReader) {
         batch[..8].copy_from_slice(&(2 * offset).to_be_bytes());
         content.extend_from_slice(batch);
     }
-    let path = place.path(SegmentFile::Log);
+    let path = context.path(SegmentFile::Log);
     std::fs::write(&path, &content).unwrap();
-    let end = End { offset: 2 * count, file_pos: content.len() as FilePos };
+    let end = SegmentEnd { offset: 2 * count, file_pos: content.len() as FilePos };
     let file = disk.open(&path, OpenMode::Read).unwrap();
-    let bytes = Arc::new(FileBytes::of_whole(ReadMode::Mmap, file, end.file_pos).unwrap());
-    (dir, SegmentReader::new(place, Arc::new(Readers), bytes, end, None))
+    let bytes = Arc::new(FileBytes::with_fixed_len(ReadMode::Mmap, file, end.file_pos).unwrap());
+    (dir, SegmentReader::new(context, Arc::new(ReaderToken), bytes, end, None))
 }
 
 #[track_caller]
@@ -40,7 +40,7 @@ fn assert_spans(len: usize, budget: impl Fn(&BatchHeader) -> usize) {
     let (_dir, reader) = reader(8, len);
     for offset in 0..16 {
         let (file_pos, batch) = reader.find(offset, reader.end).unwrap().unwrap();
-        let (range, _) = reader.span(reader.indexes().unwrap(), offset, budget(&batch), reader.end);
+        let (range, _) = reader.read_range(reader.indexes().unwrap(), offset, budget(&batch), reader.end);
         let fetched = file_pos..file_pos + batch.size() as FilePos;
         assert!(
             range.start <= fetched.start && fetched.end <= range.end,

@@ -9,14 +9,14 @@ use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset, resize_with_zeros};
 
 /// Size of a read: large enough for sequential throughput, and small enough to stay in the CPU cache.
-const PIECE: usize = 256 * 1024;
+const CHUNK_LEN: usize = 256 * 1024;
 
 /// Maximum size of a batch that is appended through a writable map. For larger batches a system call is cheaper.
-pub(crate) const STORED_MAX: FilePos = 16 * 1024;
+pub(crate) const MAPPED_APPEND_MAX: FilePos = 16 * 1024;
 
 /// The result of a scan.
 #[derive(Debug)]
-pub(crate) struct Scan {
+pub(crate) struct ScanResult {
     /// The end of the last valid batch. Everything before it was checked, including CRCs.
     pub(crate) valid_end: FilePos,
     /// The offset after the last valid batch.
@@ -45,7 +45,7 @@ pub(crate) struct ScanOffsets {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
     /// An interrupted append. The file ends inside the batch, or the batch runs into preallocated zeros, or its size
-    /// field is still zero after an interrupted [mapped append](crate::record::store).
+    /// field is still zero after an interrupted [mapped append](crate::record::copy_size_last).
     Torn,
     /// Only zeros up to the end of the file: space that was allocated but never written.
     Zeros,
@@ -73,65 +73,66 @@ pub(crate) fn scan(
     range: Range<FilePos>,
     offsets: ScanOffsets,
     visit: impl FnMut(FilePos, &Batch<'_>),
-) -> io::Result<Scan> {
+) -> io::Result<ScanResult> {
     let end = range.end;
-    let mut found = scan_whole(file, range, offsets, visit)?;
-    let Some(damage) = found.damage else { return Ok(found) };
-    found.data_end = data_end(file, found.valid_end, end)?;
-    if found.data_end == found.valid_end {
-        found.damage = Some(Damage::Zeros);
-    } else if damage == Damage::Malformed(Malformed::BadSize(0)) && found.data_end - found.valid_end <= STORED_MAX
-        || matches!(damage, Damage::Malformed(_)) && ends_in_room(file, &found)?
+    let mut result = scan_valid_prefix(file, range, offsets, visit)?;
+    let Some(damage) = result.damage else { return Ok(result) };
+    result.data_end = data_end(file, result.valid_end, end)?;
+    if result.data_end == result.valid_end {
+        result.damage = Some(Damage::Zeros);
+    } else if damage == Damage::Malformed(Malformed::BadSize(0))
+        && result.data_end - result.valid_end <= MAPPED_APPEND_MAX
+        || matches!(damage, Damage::Malformed(_)) && ends_in_preallocated_tail(file, &result)?
     {
-        found.damage = Some(Damage::Torn);
+        result.damage = Some(Damage::Torn);
     }
-    Ok(found)
+    Ok(result)
 }
 
 /// Like [`scan`], but does not examine the bytes after the first invalid batch. `data_end` is set to the end of the
 /// range, and zeros are reported like any other invalid bytes.
-pub(crate) fn scan_whole(
+pub(crate) fn scan_valid_prefix(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     offsets: ScanOffsets,
     mut visit: impl FnMut(FilePos, &Batch<'_>),
-) -> io::Result<Scan> {
+) -> io::Result<ScanResult> {
     scan_until(file, range, offsets, |file_pos, batch| {
         visit(file_pos, batch);
         ControlFlow::Continue(())
     })
 }
 
-/// Like [`scan_whole`], but stops after the batch for which `visit` returns `Break`, and reports no damage in that
+/// Like [`scan_valid_prefix`], but stops after the batch for which `visit` returns `Break`, and reports no damage in that
 /// case.
 pub(crate) fn scan_until(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     offsets: ScanOffsets,
     mut visit: impl FnMut(FilePos, &Batch<'_>) -> ControlFlow<()>,
-) -> io::Result<Scan> {
+) -> io::Result<ScanResult> {
     let Range { start: from, end } = range;
-    let mut found = Scan { valid_end: from, next_offset: offsets.from, batches: 0, damage: None, data_end: end };
-    let mut piece = Piece::default();
-    while found.valid_end < end {
-        let left = end - found.valid_end;
-        piece.fill(file, found.valid_end, left.min(PIECE as FilePos))?;
-        let mut bytes = piece.bytes.as_slice();
+    let mut result = ScanResult { valid_end: from, next_offset: offsets.from, batches: 0, damage: None, data_end: end };
+    let mut chunk = ChunkBuffer::default();
+    while result.valid_end < end {
+        let left = end - result.valid_end;
+        chunk.fill(file, result.valid_end, left.min(CHUNK_LEN as FilePos))?;
+        let mut bytes = chunk.bytes.as_slice();
         if bytes.is_empty() {
-            found.damage = Some(Damage::Torn); // the file has shrunk
+            result.damage = Some(Damage::Torn); // the file has shrunk
             break;
         }
-        if let Some(size) = announced_size(bytes).filter(|size| bytes.len() < *size && *size <= left as usize) {
-            piece.fill(file, found.valid_end, size as FilePos)?;
-            bytes = piece.bytes.as_slice();
+        if let Some(size) = declared_size(bytes).filter(|size| bytes.len() < *size && *size <= left as usize) {
+            chunk.fill(file, result.valid_end, size as FilePos)?;
+            bytes = chunk.bytes.as_slice();
         }
-        let outcome = walk(bytes, offsets, &mut found, &mut visit);
+        let outcome = walk(bytes, offsets, &mut result, &mut visit);
         if let ControlFlow::Break(damage) = outcome {
-            found.damage = damage;
+            result.damage = damage;
             break;
         }
     }
-    Ok(found)
+    Ok(result)
 }
 
 /// Scans the complete batches in one chunk. Returns `Continue` if the next batch extends beyond the chunk,
@@ -139,21 +140,21 @@ pub(crate) fn scan_until(
 fn walk(
     mut bytes: &[u8],
     offsets: ScanOffsets,
-    found: &mut Scan,
+    result: &mut ScanResult,
     visit: &mut impl FnMut(FilePos, &Batch<'_>) -> ControlFlow<()>,
 ) -> ControlFlow<Option<Damage>> {
-    let before = found.batches;
+    let before = result.batches;
     while !bytes.is_empty() {
-        let batch = match check(bytes, offsets, found.next_offset) {
+        let batch = match check(bytes, offsets, result.next_offset) {
             Ok(Some(batch)) => batch,
-            Ok(None) if found.batches > before => return ControlFlow::Continue(()),
+            Ok(None) if result.batches > before => return ControlFlow::Continue(()),
             Ok(None) => return ControlFlow::Break(Some(Damage::Torn)),
             Err(malformed) => return ControlFlow::Break(Some(Damage::Malformed(malformed))),
         };
-        let visited = visit(found.valid_end, &batch);
-        found.valid_end += batch.size() as FilePos;
-        found.next_offset = batch.next_offset();
-        found.batches += 1;
+        let visited = visit(result.valid_end, &batch);
+        result.valid_end += batch.size() as FilePos;
+        result.next_offset = batch.next_offset();
+        result.batches += 1;
         bytes = bytes.get(batch.size()..).unwrap_or_default();
         if visited.is_break() {
             return ControlFlow::Break(None);
@@ -164,13 +165,13 @@ fn walk(
 
 /// Returns whether a complete batch with a valid CRC starts anywhere in `range` after its first byte. If so, the damage
 /// at the start of the range is more than a torn tail.
-pub(crate) fn holds_batch_behind(
+pub(crate) fn has_batch_after(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     base: Offset,
     expected: Offset,
 ) -> io::Result<bool> {
-    Ok(!matches!(search(file, range, base, expected, CANDIDATE_BYTES_MAX)?, Search::Nothing))
+    Ok(!matches!(search(file, range, base, expected, CANDIDATE_BYTES_MAX)?, SearchResult::Nothing))
 }
 
 /// Limit on the bytes read to verify candidate batches. Producers control record content, and could make every position
@@ -178,7 +179,7 @@ pub(crate) fn holds_batch_behind(
 const CANDIDATE_BYTES_MAX: u64 = 64 << 20;
 
 /// The result of a search for a valid batch.
-enum Search {
+enum SearchResult {
     Found(FilePos),
     Nothing,
     GaveUp,
@@ -188,15 +189,15 @@ enum Search {
 /// belong to the segment at `base` and have no offset below `expected`.
 ///
 /// Tests every position for a plausible header, and verifies the CRC only at those.
-pub(crate) fn find_batch_behind(
+pub(crate) fn find_batch_after(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     base: Offset,
     expected: Offset,
 ) -> io::Result<Option<FilePos>> {
     match search(file, range, base, expected, u64::MAX)? {
-        Search::Found(file_pos) => Ok(Some(file_pos)),
-        Search::Nothing | Search::GaveUp => Ok(None),
+        SearchResult::Found(file_pos) => Ok(Some(file_pos)),
+        SearchResult::Nothing | SearchResult::GaveUp => Ok(None),
     }
 }
 
@@ -206,29 +207,29 @@ fn search(
     base: Offset,
     expected: Offset,
     bytes_max: u64,
-) -> io::Result<Search> {
+) -> io::Result<SearchResult> {
     let Range { start: from, end } = range;
-    let (mut piece, mut candidate) = (Piece::default(), Piece::default());
-    let (mut at, mut bytes_left) = (from + 1, bytes_max);
-    while at < end {
-        piece.fill(file, at, (end - at).min(PIECE as FilePos))?;
-        for (ahead, header) in piece.bytes.windows(HEADER_LEN).enumerate() {
-            let start = at + ahead as FilePos;
+    let (mut chunk, mut candidate) = (ChunkBuffer::default(), ChunkBuffer::default());
+    let (mut position, mut bytes_left) = (from + 1, bytes_max);
+    while position < end {
+        chunk.fill(file, position, (end - position).min(CHUNK_LEN as FilePos))?;
+        for (ahead, header) in chunk.bytes.windows(HEADER_LEN).enumerate() {
+            let start = position + ahead as FilePos;
             let Some(size) = plausible_size(header, base, expected).filter(|size| *size <= end - start) else {
                 continue;
             };
-            let Some(left) = bytes_left.checked_sub(u64::from(size)) else { return Ok(Search::GaveUp) };
+            let Some(left) = bytes_left.checked_sub(u64::from(size)) else { return Ok(SearchResult::GaveUp) };
             bytes_left = left;
             candidate.fill(file, start, size)?;
             let offsets = ScanOffsets { base, from: base, gaps_below: Offset::MAX };
             if matches!(check(&candidate.bytes, offsets, expected), Ok(Some(_))) {
-                return Ok(Search::Found(start));
+                return Ok(SearchResult::Found(start));
             }
         }
-        let Some(walked) = piece.bytes.len().checked_sub(HEADER_LEN - 1).filter(|walked| *walked > 0) else { break };
-        at += walked as FilePos;
+        let Some(walked) = chunk.bytes.len().checked_sub(HEADER_LEN - 1).filter(|walked| *walked > 0) else { break };
+        position += walked as FilePos;
     }
-    Ok(Search::Nothing)
+    Ok(SearchResult::Nothing)
 }
 
 /// Returns the batch size from `header`, if all its fields are plausible for this segment. The checks are strict,
@@ -241,12 +242,12 @@ fn plausible_size(header: &[u8], base: Offset, expected: Offset) -> Option<FileP
     if base_offset < expected || base.saturating_add(Offset::from(i32::MAX)) < base_offset {
         return None;
     }
-    let field = |at: usize| Some(i32::from_be_bytes(*header.get(at..)?.first_chunk()?));
+    let field = |position: usize| Some(i32::from_be_bytes(*header.get(position..)?.first_chunk()?));
     let (last_offset_delta, record_count) = (field(23)?, field(57)?);
     if last_offset_delta < 0 || record_count < 0 || i64::from(last_offset_delta) + 1 < i64::from(record_count) {
         return None;
     }
-    let size = announced_size(header).filter(|size| *size >= HEADER_LEN)?;
+    let size = declared_size(header).filter(|size| *size >= HEADER_LEN)?;
     FilePos::try_from(size).ok()
 }
 
@@ -261,30 +262,30 @@ fn check(bytes: &[u8], offsets: ScanOffsets, expected: Offset) -> Result<Option<
 }
 
 /// Returns the total size that the batch at the start of `bytes` declares, without validating it.
-fn announced_size(bytes: &[u8]) -> Option<usize> {
+fn declared_size(bytes: &[u8]) -> Option<usize> {
     let length = i32::from_be_bytes(*bytes.get(8..)?.first_chunk()?);
     usize::try_from(length).ok()?.checked_add(12)
 }
 
 /// Returns whether a batch may have been written at `position`, which means that the header there is not all zeros.
-pub(crate) fn announces_batch(file: &dyn DiskFile, at: FilePos) -> io::Result<bool> {
-    let mut piece = Piece::default();
-    piece.fill(file, at, HEADER_LEN as FilePos)?;
-    Ok(piece.bytes.iter().any(|byte| *byte != 0))
+pub(crate) fn has_nonzero_header(file: &dyn DiskFile, position: FilePos) -> io::Result<bool> {
+    let mut chunk = ChunkBuffer::default();
+    chunk.fill(file, position, HEADER_LEN as FilePos)?;
+    Ok(chunk.bytes.iter().any(|byte| *byte != 0))
 }
 
 /// Returns the position after the last nonzero byte in `from..end`, or `from` if there is none. Reads backward from the
 /// end.
 pub(crate) fn data_end(file: &dyn DiskFile, from: FilePos, end: FilePos) -> io::Result<FilePos> {
-    let mut piece = Piece::default();
-    let mut at = end;
-    while from < at {
-        let start = at.saturating_sub(PIECE as FilePos).max(from);
-        piece.fill(file, start, at - start)?;
-        if let Some(last) = piece.bytes.iter().rposition(|byte| *byte != 0) {
+    let mut chunk = ChunkBuffer::default();
+    let mut position = end;
+    while from < position {
+        let start = position.saturating_sub(CHUNK_LEN as FilePos).max(from);
+        chunk.fill(file, start, position - start)?;
+        if let Some(last) = chunk.bytes.iter().rposition(|byte| *byte != 0) {
             return Ok(start + last as FilePos + 1);
         }
-        at = start;
+        position = start;
     }
     Ok(from)
 }
@@ -292,12 +293,12 @@ pub(crate) fn data_end(file: &dyn DiskFile, from: FilePos, end: FilePos) -> io::
 /// Returns whether the invalid batch at which a scan stopped extends into the file's trailing zeros, past a sector
 /// boundary. Writes are torn between sectors, not within one. A complete but corrupt batch can also end in zeros, but
 /// is unlikely to match this pattern.
-fn ends_in_room(file: &dyn DiskFile, found: &Scan) -> io::Result<bool> {
-    let mut header = Piece::default();
-    header.fill(file, found.valid_end, HEADER_LEN as FilePos)?;
-    let size = announced_size(&header.bytes).unwrap_or(0).max(HEADER_LEN) as u64;
-    let written_end = u64::from(found.data_end).next_multiple_of(SECTOR);
-    Ok(written_end + MISSING_MIN <= u64::from(found.valid_end) + size)
+fn ends_in_preallocated_tail(file: &dyn DiskFile, result: &ScanResult) -> io::Result<bool> {
+    let mut header = ChunkBuffer::default();
+    header.fill(file, result.valid_end, HEADER_LEN as FilePos)?;
+    let size = declared_size(&header.bytes).unwrap_or(0).max(HEADER_LEN) as u64;
+    let written_end = u64::from(result.data_end).next_multiple_of(SECTOR);
+    Ok(written_end + MISSING_MIN <= u64::from(result.valid_end) + size)
 }
 
 /// Size of a sector, which every device writes atomically.
@@ -309,11 +310,11 @@ const MISSING_MIN: u64 = 8;
 
 /// A reusable buffer for a part of the file.
 #[derive(Default)]
-struct Piece {
+struct ChunkBuffer {
     bytes: Vec<u8>,
 }
 
-impl Piece {
+impl ChunkBuffer {
     fn fill(&mut self, file: &dyn DiskFile, from: FilePos, len: FilePos) -> io::Result<()> {
         resize_with_zeros(&mut self.bytes, len as usize);
         let read = file.read_at(&mut self.bytes, u64::from(from))?;
@@ -332,11 +333,11 @@ mod tests {
         let mut builder = BatchBuilder::new();
         builder.push(1000, None, Some(value), std::iter::empty());
         let bytes = builder.finish(Compression::None, None).unwrap();
-        crate::record::assign(bytes, base, 0);
+        crate::record::assign_offsets(bytes, base, 0);
         bytes.to_vec()
     }
 
-    fn scan_bytes(bytes: &[u8]) -> Scan {
+    fn scan_bytes(bytes: &[u8]) -> ScanResult {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         file.write_at(bytes, 0).unwrap();
@@ -346,7 +347,7 @@ mod tests {
 
     #[test]
     fn valid_file_scans_to_the_end() {
-        let large = vec![7; 3 * PIECE]; // larger than one chunk
+        let large = vec![7; 3 * CHUNK_LEN]; // larger than one chunk
         let bytes = [batch(1, b"gap before"), batch(2, &large), batch(3, b"c")].concat();
         let found = scan_bytes(&bytes);
         assert_eq!((found.valid_end, found.next_offset, found.batches), (bytes.len() as FilePos, 4, 3));
@@ -367,14 +368,14 @@ mod tests {
 
     #[test]
     fn truncated_batch_larger_than_a_chunk_is_reported_as_torn() {
-        let bytes = batch(0, &vec![7; 3 * PIECE]);
-        assert_eq!(scan_bytes(&bytes[..2 * PIECE]).damage, Some(Damage::Torn));
+        let bytes = batch(0, &vec![7; 3 * CHUNK_LEN]);
+        assert_eq!(scan_bytes(&bytes[..2 * CHUNK_LEN]).damage, Some(Damage::Torn));
     }
 
     #[test]
     fn trailing_zeros_are_distinguished_from_garbage() {
         let first = batch(0, b"first");
-        let zeros = [first.clone(), vec![0; 2 * PIECE]].concat();
+        let zeros = [first.clone(), vec![0; 2 * CHUNK_LEN]].concat();
         assert_eq!(scan_bytes(&zeros).damage, Some(Damage::Zeros));
         let mut garbage = zeros;
         *garbage.last_mut().unwrap() = 1;
@@ -386,7 +387,7 @@ mod tests {
     fn interrupted_mapped_append_is_reported_as_torn() {
         let (first, second) = (batch(0, b"first"), batch(1, b"second"));
         let mut stored = vec![0; second.len()];
-        crate::record::store(&mut stored, &second);
+        crate::record::copy_size_last(&mut stored, &second);
         assert_eq!(stored, second);
         for missing in [8..12, 0..12, 0..20, 0..second.len() - 2] {
             let mut bytes = [&first[..], &second, &[0; 10_000]].concat();
@@ -422,14 +423,14 @@ mod tests {
     fn data_end_is_after_last_nonzero_byte() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
-        let len = 3 * PIECE as FilePos;
+        let len = 3 * CHUNK_LEN as FilePos;
         file.set_len(u64::from(len)).unwrap();
         assert_eq!(data_end(&*file, 10, len).unwrap(), 10);
-        for at in [10, 11, PIECE as FilePos - 1, PIECE as FilePos, PIECE as FilePos + 10, len - 1] {
-            file.write_at(b"x", u64::from(at)).unwrap();
-            assert_eq!(data_end(&*file, 10, len).unwrap(), at + 1);
+        for position in [10, 11, CHUNK_LEN as FilePos - 1, CHUNK_LEN as FilePos, CHUNK_LEN as FilePos + 10, len - 1] {
+            file.write_at(b"x", u64::from(position)).unwrap();
+            assert_eq!(data_end(&*file, 10, len).unwrap(), position + 1);
         }
-        assert!(announces_batch(&*file, 0).unwrap() && !announces_batch(&*file, 12).unwrap());
+        assert!(has_nonzero_header(&*file, 0).unwrap() && !has_nonzero_header(&*file, 12).unwrap());
     }
 
     #[test]
@@ -438,10 +439,12 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
             file.write_at(bytes, 0).unwrap();
-            holds_batch_behind(&*file, 0..bytes.len() as FilePos, 0, 3).unwrap()
+            has_batch_after(&*file, 0..bytes.len() as FilePos, 0, 3).unwrap()
         };
         let good = batch(3, b"good");
-        for len in [1, 60, 61, 62, PIECE - 70, PIECE - 61, PIECE - 1, PIECE, PIECE + 1, 3 * PIECE] {
+        for len in
+            [1, 60, 61, 62, CHUNK_LEN - 70, CHUNK_LEN - 61, CHUNK_LEN - 1, CHUNK_LEN, CHUNK_LEN + 1, 3 * CHUNK_LEN]
+        {
             let garbage = vec![2; len]; // every byte looks like the magic byte
             assert!(holds(&[garbage.clone(), good.clone()].concat()), "{len}");
             assert!(!holds(&[&garbage[..], &good[..good.len() - 1]].concat()), "{len}");
@@ -462,8 +465,8 @@ mod tests {
         let bytes = header.repeat(2000);
         file.write_at(&bytes, 0).unwrap();
         let found = |bytes_max| search(&*file, 0..bytes.len() as FilePos, 0, 3, bytes_max).unwrap();
-        assert!(matches!(found(1 << 20), Search::GaveUp), "the limit should cover only a few of the candidates");
-        assert!(matches!(found(u64::MAX), Search::Nothing));
+        assert!(matches!(found(1 << 20), SearchResult::GaveUp), "the limit should cover only a few of the candidates");
+        assert!(matches!(found(u64::MAX), SearchResult::Nothing));
     }
 
     #[test]
@@ -480,10 +483,10 @@ mod tests {
     #[test]
     fn a_flipped_bit_in_the_body_is_found() {
         let good = batch(0, b"value");
-        for at in 17..good.len() {
+        for position in 17..good.len() {
             let mut bytes = good.clone();
-            bytes[at] ^= 0x10;
-            assert!(scan_bytes(&bytes).damage.is_some(), "byte {at}");
+            bytes[position] ^= 0x10;
+            assert!(scan_bytes(&bytes).damage.is_some(), "byte {position}");
         }
     }
 }

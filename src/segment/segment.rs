@@ -3,16 +3,16 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::end::{AtomicEnd, End};
+use super::end::{AtomicSegmentEnd, SegmentEnd};
 use super::index_files::IndexFiles;
 use super::indexes::{Indexer, Indexes};
 use super::names::{SWAP, SegmentFile, segment_path, with_suffix};
-use super::reader::{Readers, SegmentReader};
+use super::reader::{ReaderToken, SegmentReader};
 use crate::record::{self, Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak};
 use crate::sys::{
-    AppendFile, AppendFileOptions, Disk, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint, Window,
-    WriteFailure, replace_with_copy,
+    AppendFile, AppendFileOptions, Disk, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint, WriteFailure,
+    WriteMap, replace_with_copy,
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
@@ -23,19 +23,19 @@ use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 /// too many segments are open, the least recently used ones are closed, and reopened on their next use.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    pub(super) place: SegmentPlace,
+    pub(super) context: SegmentContext,
     /// The end of the written batches. The writer advances it after writing the bytes and their index entries.
-    pub(super) written: CachePadded<AtomicEnd>,
+    pub(super) written: CachePadded<AtomicSegmentEnd>,
     /// The end of what readers may see. It equals `written`, or lags while a sync is pending, and is advanced by the
     /// thread that moves the high watermark. Each end has its own cache line, because readers poll this one while the
     /// writer moves the other.
-    visible: CachePadded<AtomicEnd>,
+    visible: CachePadded<AtomicSegmentEnd>,
     /// The bytes and indexes, while the segment is open. Changed under the `files` lock. A stale value is harmless,
     /// because it shows the same bytes.
     pub(super) reader: ArcSwapOption<SegmentReader>,
     /// Whether the segment was read since the last eviction attempt.
     used: AtomicBool,
-    pub(super) files: Mutex<Files>,
+    pub(super) files: Mutex<SegmentFiles>,
     /// Whether the `.log` file still has the `.swap` suffix of a [replacement segment](super::Replacement). Changed
     /// together with the file name, under the `files` lock.
     pub(super) is_swap: AtomicBool,
@@ -46,10 +46,10 @@ pub(crate) struct Segment {
 
 /// The state of a segment's files.
 #[derive(Debug, Default)]
-pub(super) struct Files {
+pub(super) struct SegmentFiles {
     /// The writer state of an unsealed segment. `None` means that the content is durable and the index files match the
     /// indexes.
-    written: Option<Arc<Written>>,
+    active: Option<Arc<ActiveFile>>,
     /// Whether another process may be appending. The map then has spare capacity and is never evicted.
     pub(super) followed: bool,
     /// The cached largest timestamp of a sealed segment.
@@ -61,14 +61,14 @@ pub(super) struct Files {
     /// A copy of `removed` that the evictable descriptor checks when it reopens the `.log` file.
     retired: Arc<AtomicBool>,
     /// The token shared by all live readers of the segment.
-    readers: Weak<Readers>,
+    readers: Weak<ReaderToken>,
 }
 
-impl Files {
+impl SegmentFiles {
     /// Returns the token that all readers of the segment share, and creates it if no reader exists.
-    pub(super) fn readers(&mut self) -> Arc<Readers> {
+    pub(super) fn readers(&mut self) -> Arc<ReaderToken> {
         self.readers.upgrade().unwrap_or_else(|| {
-            let readers = Arc::new(Readers);
+            let readers = Arc::new(ReaderToken);
             self.readers = Arc::downgrade(&readers);
             readers
         })
@@ -77,7 +77,7 @@ impl Files {
 
 /// The file and indexes of an unsealed segment. They exist whether or not the segment is open for reading.
 #[derive(Debug)]
-struct Written {
+struct ActiveFile {
     file: AppendFile,
     indexes: Arc<Indexes>,
     segment: Weak<Segment>,
@@ -86,21 +86,21 @@ struct Written {
 /// The exclusive handle for appending to a segment.
 #[derive(Debug)]
 pub(crate) struct SegmentWriter {
-    written: Arc<Written>,
+    active: Arc<ActiveFile>,
     indexer: Indexer,
     /// The maximum timestamp of the first batch, if it has one.
     first_timestamp: Option<Timestamp>,
     /// Whether the file must be preallocated before the next append.
-    wants_room: bool,
+    needs_preallocation: bool,
     /// The writable map for small batches. Used only if that is safe and batches need not be synced individually.
-    window: Option<Window>,
+    write_map: Option<WriteMap>,
     /// How much of the indexes has been written to the index files.
     index_files: IndexFiles,
 }
 
 /// The location of a segment, and the settings and shared resources needed to open it.
 #[derive(Clone, Debug)]
-pub(crate) struct SegmentPlace {
+pub(crate) struct SegmentContext {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) open_files: Arc<OpenFiles>,
     /// The partition's directory.
@@ -115,13 +115,13 @@ pub(crate) struct SegmentPlace {
 
 /// The options for opening a segment for appending.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Room {
+pub(crate) struct AppendOptions {
     /// Maximum size of the `.log` file in bytes.
     pub(crate) capacity: FilePos,
     /// The `preallocate` setting: whether the file is allocated at its full capacity from the start.
     pub(crate) preallocate: bool,
     /// Whether the topic requires syncs, that is, guarantees more than surviving a process crash.
-    pub(crate) promises: bool,
+    pub(crate) requires_sync: bool,
 }
 
 impl Segment {
@@ -129,56 +129,64 @@ impl Segment {
     ///
     /// An existing `.log` file of that name is truncated. It cannot belong to a live segment, because a new segment's
     /// base offset is the log end. On error the file is removed; [`io::ErrorKind::Other`] means that this failed too.
-    pub(crate) fn create(place: SegmentPlace, room: Room) -> io::Result<(Arc<Self>, SegmentWriter)> {
-        let path = place.path(SegmentFile::Log);
-        let disk = Arc::clone(&place.disk);
+    pub(crate) fn create(context: SegmentContext, options: AppendOptions) -> io::Result<(Arc<Self>, SegmentWriter)> {
+        let path = context.path(SegmentFile::Log);
+        let disk = Arc::clone(&context.disk);
         let file = disk.open(&path, OpenMode::Create)?;
-        let (end, retired) = (End { offset: place.base, file_pos: 0 }, Arc::default());
+        let (end, retired) = (SegmentEnd { offset: context.base, file_pos: 0 }, Arc::default());
         let created = AppendFile::new(
             &disk,
             path.clone(),
             Some(file),
-            AppendFileOptions { len: 0, capacity: room.capacity, requires_sync: room.promises },
-            &place.open_files,
+            AppendFileOptions { len: 0, capacity: options.capacity, requires_sync: options.requires_sync },
+            &context.open_files,
             Arc::clone(&retired),
         );
-        let created = created.and_then(|file| if room.preallocate { file.reserve().map(|()| file) } else { Ok(file) });
+        let created =
+            created.and_then(|file| if options.preallocate { file.reserve().map(|()| file) } else { Ok(file) });
         let opened = created.and_then(|file| file.bytes().map(|bytes| (file, bytes)));
         let (file, bytes) = opened.map_err(|error| match disk.remove_file(&path) {
             Ok(()) => error,
             Err(_) => io::Error::other(error), // a stray file would hide records that another segment later stores at its offsets
         })?;
-        let indexer = Indexer::new(place.index_interval);
-        let mut segment = Segment::open(place, end);
+        let indexer = Indexer::new(context.index_interval);
+        let mut segment = Segment::open(context, end);
         segment.files.get_mut().retired = retired;
         segment.entry_synced.store(false, Ordering::Relaxed);
         let segment = Arc::new(segment);
-        let written = segment.begin_writing(&mut segment.files.lock(), file, bytes, Arc::default());
-        segment.note_written(&written);
-        let (index_files, window) = (IndexFiles::default(), None);
-        let writer = SegmentWriter { written, indexer, first_timestamp: None, wants_room: false, index_files, window };
+        let written = segment.activate(&mut segment.files.lock(), file, bytes, Arc::default());
+        segment.register_active_reader(&written);
+        let (index_files, write_map) = (IndexFiles::default(), None);
+        let writer = SegmentWriter {
+            active: written,
+            indexer,
+            first_timestamp: None,
+            needs_preallocation: false,
+            index_files,
+            write_map,
+        };
         Ok((segment, writer))
     }
 
     /// Creates a sealed segment whose `.log` file holds complete, durable batches up to `end`. Does not open any file
     /// yet.
-    pub(crate) fn open(place: SegmentPlace, end: End) -> Self {
+    pub(crate) fn open(context: SegmentContext, end: SegmentEnd) -> Self {
         Segment {
-            written: AtomicEnd::new(place.base, end).into(),
-            visible: AtomicEnd::new(place.base, end).into(),
+            written: AtomicSegmentEnd::new(context.base, end).into(),
+            visible: AtomicSegmentEnd::new(context.base, end).into(),
             reader: ArcSwapOption::empty(),
             used: AtomicBool::new(false),
             files: Mutex::default(),
             is_swap: AtomicBool::new(false),
             entry_synced: AtomicBool::new(true),
-            place,
+            context,
         }
     }
 
     /// Like [`open`](Segment::open), for a file that another process may replace. Reads fail to open it once its inode
     /// differs from `inode`. `is_swap` says that the file name has the `.swap` suffix.
-    pub(crate) fn open_file(place: SegmentPlace, end: End, inode: u64, is_swap: bool) -> Self {
-        let mut segment = Segment::open(place, end);
+    pub(crate) fn open_file(context: SegmentContext, end: SegmentEnd, inode: u64, is_swap: bool) -> Self {
+        let mut segment = Segment::open(context, end);
         segment.files.get_mut().inode = Some(inode);
         segment.is_swap = AtomicBool::new(is_swap);
         segment
@@ -186,61 +194,61 @@ impl Segment {
 
     /// Returns the segment's base offset.
     pub(crate) fn base(&self) -> Offset {
-        self.place.base
+        self.context.base
     }
 
     /// Returns the current path of the `.log` file.
     pub(crate) fn path(&self) -> PathBuf {
-        let path = self.place.path(SegmentFile::Log);
+        let path = self.context.path(SegmentFile::Log);
         if self.is_swap() { with_suffix(&path, SWAP) } else { path }
     }
 
     /// Returns whether the file still has the `.swap` suffix, so that the segments it replaces may still exist.
-    /// [`take_name`](Segment::take_name) is called once they are deleted.
+    /// [`finish_swap`](Segment::finish_swap) is called once they are deleted.
     pub(crate) fn is_swap(&self) -> bool {
         self.is_swap.load(Ordering::Acquire)
     }
 
     /// Renames a replacement segment from `.log.swap` to `.log`, after the replaced segments were deleted. Concurrent
     /// opens of the segment block meanwhile. The rename is durable once the directory is synced.
-    pub(crate) fn take_name(self: &Arc<Self>) -> io::Result<()> {
+    pub(crate) fn finish_swap(self: &Arc<Self>) -> io::Result<()> {
         let files = self.files.lock();
         if self.is_swap() && !files.removed {
-            self.place.disk.rename(&self.path(), &self.place.path(SegmentFile::Log))?;
+            self.context.disk.rename(&self.path(), &self.context.path(SegmentFile::Log))?;
             self.is_swap.store(false, Ordering::Release);
         }
         drop(files);
-        self.note_open();
+        self.register_sealed_reader();
         Ok(())
     }
 
-    /// Writes the index files if the indexes are in memory. See [`SegmentPlace::write_indexes`].
+    /// Writes the index files if the indexes are in memory. See [`SegmentContext::write_indexes`].
     pub(crate) fn write_indexes(&self) {
-        if let Some(indexes) = self.reader.load_full().as_ref().and_then(|reader| reader.indexes_made()) {
-            self.place.write_indexes(indexes);
+        if let Some(indexes) = self.reader.load_full().as_ref().and_then(|reader| reader.indexes_if_loaded()) {
+            self.context.write_indexes(indexes);
         }
     }
 
     /// Rewrites the index files of a sealed segment, because those left by a killed process may be incomplete.
-    pub(crate) fn renew_indexes(self: &Arc<Self>) {
+    pub(crate) fn rewrite_indexes(self: &Arc<Self>) {
         if self.is_sealed() && self.reader().is_ok_and(|reader| reader.indexes().is_ok()) {
             self.write_indexes();
         }
     }
 
     /// Returns the end of the written batches.
-    pub(crate) fn written(&self) -> End {
+    pub(crate) fn written(&self) -> SegmentEnd {
         self.written.load(self.base())
     }
 
     /// Returns the end of what readers may see.
-    pub(crate) fn visible(&self) -> End {
+    pub(crate) fn visible(&self) -> SegmentEnd {
         self.visible.load(self.base())
     }
 
     /// Makes the batches up to `end` visible to readers. They must have been written. The visible end never moves
     /// backward.
-    pub(crate) fn show(&self, end: End) {
+    pub(crate) fn advance_visible(&self, end: SegmentEnd) {
         self.visible.raise(self.base(), end);
     }
 
@@ -276,120 +284,128 @@ impl Segment {
         if files.removed {
             return Err(io::ErrorKind::NotFound.into());
         }
-        if let Some(written) = files.written.clone() {
-            let reader = self.read_written(&mut files, &written, written.file.bytes()?);
+        if let Some(written) = files.active.clone() {
+            let reader = self.open_active_reader(&mut files, &written, written.file.bytes()?);
             drop(files);
-            self.note_written(&written);
+            self.register_active_reader(&written);
             return Ok(reader);
         }
         let end = self.written();
-        let file = self.place.disk.open(&self.path(), OpenMode::Read)?;
-        let is_another = match files.inode {
+        let file = self.context.disk.open(&self.path(), OpenMode::Read)?;
+        let is_other_file = match files.inode {
             Some(inode) => file.inode()? != inode,
-            None => self.place.open_files.is_closed(), // the opened file may belong to another broker
+            None => self.context.open_files.is_closed(), // the opened file may belong to another broker
         };
-        if is_another {
+        if is_other_file {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let bytes = Arc::new(FileBytes::of_whole(self.place.open_files.read_mode, file, end.file_pos)?);
-        let reader = Arc::new(SegmentReader::new(self.place.clone(), files.readers(), bytes, end, None));
+        let bytes = Arc::new(FileBytes::with_fixed_len(self.context.open_files.read_mode, file, end.file_pos)?);
+        let reader = Arc::new(SegmentReader::new(self.context.clone(), files.readers(), bytes, end, None));
         self.reader.store(Some(Arc::clone(&reader)));
         drop(files);
-        self.note_open();
+        self.register_sealed_reader();
         Ok(reader)
     }
 
-    fn note_open(self: &Arc<Self>) {
+    fn register_sealed_reader(self: &Arc<Self>) {
         let weak: Weak<Segment> = Arc::downgrade(self);
-        let open_files = &self.place.open_files;
+        let open_files = &self.context.open_files;
         let is_mapped = self.reader.load().as_ref().is_none_or(|reader| reader.is_mapped());
         // A segment that could not be mapped uses a descriptor, so it counts against that limit.
-        let bounded =
+        let queue =
             if is_mapped || open_files.read_mode == ReadMode::Pread { &open_files.maps } else { &open_files.handles };
-        bounded.note(weak);
+        queue.register(weak);
     }
 
-    /// Registers the map of [`read_written`](Segment::read_written) for eviction. Call it after releasing the `files`
+    /// Registers the map of [`open_active_reader`](Segment::open_active_reader) for eviction. Call it after releasing the `files`
     /// lock.
-    fn note_written(&self, written: &Arc<Written>) {
-        let weak: Weak<Written> = Arc::downgrade(written);
-        self.place.open_files.written_maps.note(weak);
+    fn register_active_reader(&self, active: &Arc<ActiveFile>) {
+        let weak: Weak<ActiveFile> = Arc::downgrade(active);
+        self.context.open_files.active_maps.register(weak);
     }
 
     /// Installs the writer state, which makes the segment active.
-    fn begin_writing(
+    fn activate(
         self: &Arc<Self>,
-        files: &mut Files,
+        files: &mut SegmentFiles,
         file: AppendFile,
         bytes: Arc<FileBytes>,
         indexes: Arc<Indexes>,
-    ) -> Arc<Written> {
-        let written = Arc::new(Written { file, indexes, segment: Arc::downgrade(self) });
-        files.written = Some(Arc::clone(&written));
-        self.read_written(files, &written, bytes);
-        written
+    ) -> Arc<ActiveFile> {
+        let active = Arc::new(ActiveFile { file, indexes, segment: Arc::downgrade(self) });
+        files.active = Some(Arc::clone(&active));
+        self.open_active_reader(files, &active, bytes);
+        active
     }
 
     /// Opens an active segment for reading.
-    fn read_written(&self, files: &mut Files, written: &Written, bytes: Arc<FileBytes>) -> Arc<SegmentReader> {
-        let indexes = Some(Arc::clone(&written.indexes));
-        let reader = SegmentReader::new(self.place.clone(), files.readers(), bytes, self.written(), indexes);
+    fn open_active_reader(
+        &self,
+        files: &mut SegmentFiles,
+        active: &ActiveFile,
+        bytes: Arc<FileBytes>,
+    ) -> Arc<SegmentReader> {
+        let indexes = Some(Arc::clone(&active.indexes));
+        let reader = SegmentReader::new(self.context.clone(), files.readers(), bytes, self.written(), indexes);
         let reader = Arc::new(reader);
         self.reader.store(Some(Arc::clone(&reader)));
         reader
     }
 
     /// Reopens the segment for appending at its current end. It must not have a writer yet. Preallocation is deferred
-    /// to [`make_room`](SegmentWriter::make_room), which is called once there is something to append.
-    pub(crate) fn writer(self: &Arc<Self>, room: Room) -> io::Result<SegmentWriter> {
+    /// to [`preallocate_if_pending`](SegmentWriter::preallocate_if_pending), which is called once there is something to append.
+    pub(crate) fn writer(self: &Arc<Self>, options: AppendOptions) -> io::Result<SegmentWriter> {
         let mut files = self.files.lock();
         let end = self.written();
-        let SegmentPlace { disk, open_files, .. } = &self.place;
+        let SegmentContext { disk, open_files, .. } = &self.context;
         if disk.entry(&self.path())?.names > 1 {
             // The file is hard-linked into a backup, which must not see new appends, so replace it with a copy.
             replace_with_copy(&**disk, &self.path(), u64::from(end.file_pos), SyncPoint::UnsharedSegment)?;
-            disk.sync_dir(&self.place.dir, SyncPoint::UnsharedSegmentName)?;
+            disk.sync_dir(&self.context.dir, SyncPoint::UnsharedSegmentName)?;
         }
         let file_options =
-            AppendFileOptions { len: end.file_pos, capacity: room.capacity, requires_sync: room.promises };
+            AppendFileOptions { len: end.file_pos, capacity: options.capacity, requires_sync: options.requires_sync };
         let retired = Arc::clone(&files.retired);
         let opened = AppendFile::new(disk, self.path(), None, file_options, open_files, retired)?;
         let bytes = opened.bytes()?;
-        let reader = SegmentReader::new(self.place.clone(), files.readers(), Arc::clone(&bytes), end, None);
+        let reader = SegmentReader::new(self.context.clone(), files.readers(), Arc::clone(&bytes), end, None);
         let (indexes, first_timestamp) = (Arc::clone(reader.indexes()?), reader.first_timestamp(end));
-        let indexer = Indexer::resume(self.place.index_interval, &indexes, end.file_pos);
-        let written = self.begin_writing(&mut files, opened, bytes, indexes);
+        let indexer = Indexer::resume(self.context.index_interval, &indexes, end.file_pos);
+        let written = self.activate(&mut files, opened, bytes, indexes);
         files.largest_timestamp = None;
         drop(files);
-        self.note_written(&written);
-        let (wants_room, index_files, window) = (room.preallocate, IndexFiles::default(), None);
-        Ok(SegmentWriter { written, indexer, first_timestamp, wants_room, index_files, window })
+        self.register_active_reader(&written);
+        let (needs_preallocation, index_files, write_map) = (options.preallocate, IndexFiles::default(), None);
+        Ok(SegmentWriter { active: written, indexer, first_timestamp, needs_preallocation, index_files, write_map })
     }
 
     /// Appends one finished batch.
     pub(crate) fn append(&self, writer: &mut SegmentWriter, batch: &Batch<'_>) -> Result<(), WriteFailure> {
-        let appended = writer.written.file.append(batch.bytes());
-        let file_pos = appended.inspect_err(|_| writer.window = None)?; // a failed append may truncate the mapped range
-        writer.indexer.note(self.base(), file_pos, batch, &writer.written.indexes);
+        let appended = writer.active.file.append(batch.bytes());
+        let file_pos = appended.inspect_err(|_| writer.write_map = None)?; // a failed append may truncate the mapped range
+        writer.indexer.index_batch(self.base(), file_pos, batch, &writer.active.indexes);
         if file_pos == 0 {
             writer.first_timestamp = Some(batch.max_timestamp()).filter(|timestamp| 0 <= *timestamp);
         }
-        let end = End { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
+        let end = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
         self.written.raise(self.base(), end);
-        self.note_indexes(writer, end);
+        self.write_indexes_if_due(writer, end);
         Ok(())
     }
 
     /// Appends one finished batch by copying it into the writable map, and makes it visible immediately. Returns false
     /// if the map has no space for it.
     #[inline]
-    pub(crate) fn store(&self, writer: &mut SegmentWriter, batch: &[u8], header: &BatchHeader) -> bool {
-        let SegmentWriter { written, indexer, window, .. } = writer;
+    pub(crate) fn append_mapped(&self, writer: &mut SegmentWriter, batch: &[u8], header: &BatchHeader) -> bool {
+        let SegmentWriter { active: written, indexer, write_map, .. } = writer;
         let file_pos = written.file.published();
-        let Some(place) = window.as_mut().and_then(|window| window.at(file_pos, batch.len())) else { return false };
-        record::store(place, batch);
-        indexer.note(self.base(), file_pos, header, &written.indexes);
-        let end = End { offset: header.next_offset(), file_pos: file_pos + batch.len() as FilePos };
+        let Some(destination) = write_map.as_mut().and_then(|write_map| write_map.slice_mut(file_pos, batch.len()))
+        else {
+            return false;
+        };
+        record::copy_size_last(destination, batch);
+        indexer.index_batch(self.base(), file_pos, header, &written.indexes);
+        let end = SegmentEnd { offset: header.next_offset(), file_pos: file_pos + batch.len() as FilePos };
         written.file.publish(end.file_pos);
         self.written.set(self.base(), end);
         // A plain store is safe: a concurrent sync can only publish an end that is not beyond this one.
@@ -397,25 +413,25 @@ impl Segment {
         true
     }
 
-    /// Opens a writable map for the next [mapped appends](Segment::store).
-    pub(crate) fn open_window(&self, writer: &mut SegmentWriter) -> io::Result<()> {
-        writer.window = None; // unmap first: maps count against a limit
-        self.note_indexes(writer, self.written());
-        writer.window = Some(writer.written.file.open_window()?);
+    /// Opens a writable map for the next [mapped appends](Segment::append_mapped).
+    pub(crate) fn open_write_map(&self, writer: &mut SegmentWriter) -> io::Result<()> {
+        writer.write_map = None; // unmap first: maps count against a limit
+        self.write_indexes_if_due(writer, self.written());
+        writer.write_map = Some(writer.active.file.open_write_map()?);
         Ok(())
     }
 
     /// Updates the index files if a write is due.
-    fn note_indexes(&self, writer: &mut SegmentWriter, end: End) {
+    fn write_indexes_if_due(&self, writer: &mut SegmentWriter, end: SegmentEnd) {
         if writer.index_files.are_due(end.file_pos) {
-            writer.index_files.write(&self.place, &writer.written.indexes, end.file_pos);
+            writer.index_files.write(&self.context, &writer.active.indexes, end.file_pos);
         }
     }
 
     /// Makes all batches written so far durable, including the file's directory entry, and returns their end.
-    pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<End> {
+    pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<SegmentEnd> {
         let end = self.written();
-        let written = self.files.lock().written.clone();
+        let written = self.files.lock().active.clone();
         let synced = written.as_ref().map_or(Ok(()), |written| written.file.sync(point));
         self.after_sync(synced, written.is_some())?;
         Ok(end)
@@ -427,9 +443,9 @@ impl Segment {
         disk: &dyn Disk,
         segments: &[Arc<Segment>],
         point: SyncPoint,
-    ) -> Vec<Option<io::Result<End>>> {
+    ) -> Vec<Option<io::Result<SegmentEnd>>> {
         let begun: Vec<_> =
-            segments.iter().map(|segment| (segment.written(), segment.files.lock().written.clone())).collect();
+            segments.iter().map(|segment| (segment.written(), segment.files.lock().active.clone())).collect();
         let files: Vec<_> = begun.iter().filter_map(|(_, written)| Some(&written.as_ref()?.file)).collect();
         let mut synced = AppendFile::sync_together(disk, &files, point).into_iter();
         let ends = segments.iter().zip(begun);
@@ -447,37 +463,37 @@ impl Segment {
             synced => synced?,
         }
         if has_file && !self.entry_synced.load(Ordering::Relaxed) {
-            self.place.disk.sync_dir(&self.place.dir, SyncPoint::SegmentName)?;
+            self.context.disk.sync_dir(&self.context.dir, SyncPoint::SegmentName)?;
             self.entry_synced.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Requires past and future appends to be synced before the descriptor is closed. See [`AppendFile::promise`].
-    pub(crate) fn promise(&self) {
-        if let Some(written) = &self.files.lock().written {
-            written.file.promise();
+    /// Requires past and future appends to be synced before the descriptor is closed. See [`AppendFile::require_sync_before_close`].
+    pub(crate) fn require_sync_before_close(&self) {
+        if let Some(written) = &self.files.lock().active {
+            written.file.require_sync_before_close();
         }
     }
 
     /// Truncates the preallocated tail of a rolled segment. Call it before [`seal`](Segment::seal), whose sync makes
     /// the new length durable along with the batches. A crash in between at worst leaves zeros after the batches.
     pub(crate) fn trim(&self) -> io::Result<()> {
-        let written = self.files.lock().written.clone();
+        let written = self.files.lock().active.clone();
         written.map_or(Ok(()), |written| written.file.trim())
     }
 
     /// Syncs a rolled segment and writes its index files, unless it is already sealed. No append may run concurrently,
     /// and later appends need a new [`writer`](Segment::writer).
     pub(crate) fn seal(self: &Arc<Self>) -> io::Result<()> {
-        let Some(written) = self.files.lock().written.clone() else { return Ok(()) };
+        let Some(written) = self.files.lock().active.clone() else { return Ok(()) };
         self.sync(SyncPoint::SealedSegment)?;
         if !self.is_removed() {
-            self.place.write_indexes(&written.indexes);
+            self.context.write_indexes(&written.indexes);
         }
-        self.files.lock().written = None;
+        self.files.lock().active = None;
         if self.is_mapped() {
-            self.note_open(); // the map now counts as that of a sealed segment
+            self.register_sealed_reader(); // the map now counts as that of a sealed segment
         }
         Ok(())
     }
@@ -495,7 +511,7 @@ impl Segment {
                 let end = self.written();
                 let largest = self.reader()?.largest_timestamp(end)?;
                 let mut files = self.files.lock();
-                if files.written.is_none() && !files.followed && end == self.written() {
+                if files.active.is_none() && !files.followed && end == self.written() {
                     files.largest_timestamp = Some(largest);
                 }
                 largest
@@ -506,7 +522,7 @@ impl Segment {
 
     /// Returns the modification time of the `.log` file.
     pub(crate) fn modified(&self) -> io::Result<Timestamp> {
-        self.place.disk.open(&self.path(), OpenMode::Read)?.modified()
+        self.context.disk.open(&self.path(), OpenMode::Read)?.modified()
     }
 
     /// Runs `replace`, which must swap the `.log` file of a sealed segment for an identical copy. Existing readers keep
@@ -521,8 +537,8 @@ impl Segment {
     }
 
     /// Returns the segment's location and settings.
-    pub(crate) fn place(&self) -> &SegmentPlace {
-        &self.place
+    pub(crate) fn context(&self) -> &SegmentContext {
+        &self.context
     }
 
     /// Returns whether the segment was removed. Its file names may now belong to another segment.
@@ -532,11 +548,11 @@ impl Segment {
 
     /// Returns whether the content is durable and the index files match the indexes.
     pub(crate) fn is_sealed(&self) -> bool {
-        self.files.lock().written.is_none()
+        self.files.lock().active.is_none()
     }
 
     /// Marks the file's directory entry as unsynced, so that the next sync includes it.
-    pub(crate) fn forget_entry(&self) {
+    pub(crate) fn mark_entry_unsynced(&self) {
         self.entry_synced.store(false, Ordering::Relaxed);
     }
 
@@ -547,11 +563,11 @@ impl Segment {
 
     /// Marks the segment as removed, so that its files are never reopened and their names can be reused. Returns a weak
     /// token that stays alive while any reader still holds its bytes.
-    pub(crate) fn retire(&self) -> Weak<Readers> {
+    pub(crate) fn retire(&self) -> Weak<ReaderToken> {
         let mut files = self.files.lock();
         files.removed = true;
         files.retired.store(true, Ordering::Release);
-        files.written = None;
+        files.active = None;
         let readers = files.readers.clone();
         drop(files);
         self.reader.store(None);
@@ -560,9 +576,9 @@ impl Segment {
 
     /// Deletes the segment's files. The caller must sync the directory. Existing readers can continue to read.
     pub(crate) fn remove_files(&self) -> io::Result<()> {
-        let [offsets, times] = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].map(|file| self.place.path(file));
+        let [offsets, times] = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].map(|file| self.context.path(file));
         for path in [offsets, times, self.path()] {
-            match self.place.disk.remove_file(&path) {
+            match self.context.disk.remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
@@ -577,7 +593,7 @@ impl Evict for Segment {
             return Eviction::Keep;
         }
         match self.files.try_lock() {
-            Some(files) if files.written.is_none() && !files.followed => {
+            Some(files) if files.active.is_none() && !files.followed => {
                 self.reader.store(None); // unmapped when the last slice of it is dropped
                 Eviction::Forget
             }
@@ -587,14 +603,14 @@ impl Evict for Segment {
     }
 }
 
-impl Evict for Written {
+impl Evict for ActiveFile {
     fn try_evict(&self) -> Eviction {
         let Some(segment) = self.segment.upgrade() else { return Eviction::Forget };
         if segment.used.swap(false, Ordering::Relaxed) {
             return Eviction::Keep;
         }
         let Some(files) = segment.files.try_lock() else { return Eviction::Keep };
-        if files.written.is_none() {
+        if files.active.is_none() {
             return Eviction::Forget; // sealed, and registered as a sealed segment
         }
         if !self.file.prepare_for_unmapping() {
@@ -613,44 +629,44 @@ impl SegmentWriter {
 
     /// Returns the size in bytes that the file may grow to.
     pub(crate) fn capacity(&self) -> FilePos {
-        self.written.file.capacity()
+        self.active.file.capacity()
     }
 
     /// Performs the preallocation that was deferred when the segment was reopened, if it is still pending.
-    pub(crate) fn make_room(&mut self) -> io::Result<()> {
-        if self.wants_room {
-            self.written.file.reserve()?;
-            self.wants_room = false;
+    pub(crate) fn preallocate_if_pending(&mut self) -> io::Result<()> {
+        if self.needs_preallocation {
+            self.active.file.reserve()?;
+            self.needs_preallocation = false;
         }
         Ok(())
     }
 
     /// Returns whether small batches may be appended through a writable map.
-    pub(crate) fn has_windows(&self) -> bool {
-        self.written.file.has_windows()
+    pub(crate) fn supports_write_maps(&self) -> bool {
+        self.active.file.supports_write_maps()
     }
 
     /// Drops the writable map, which disables mapped appends until the next one is opened.
-    pub(crate) fn close_window(&mut self) {
-        self.window = None;
+    pub(crate) fn close_write_map(&mut self) {
+        self.write_map = None;
     }
 
     /// Resets the next writable map to the minimum size, and trims the unused zeros if no map is open. Called
     /// periodically.
-    pub(crate) fn slow_down(&mut self) {
-        self.written.file.slow_down();
-        if self.window.is_none() {
-            self.written.file.give_back_zeros();
+    pub(crate) fn shrink_write_map(&mut self) {
+        self.active.file.reset_write_map_size();
+        if self.write_map.is_none() {
+            self.active.file.trim_unused_zeros();
         }
     }
 
     /// Adds the final time index entry when the segment is rolled.
     pub(crate) fn finish(&self) {
-        self.indexer.note_end(&self.written.indexes);
+        self.indexer.add_time_entry(&self.active.indexes);
     }
 }
 
-impl SegmentPlace {
+impl SegmentContext {
     /// Returns the path of one of the segment's files.
     pub(crate) fn path(&self, file: SegmentFile) -> PathBuf {
         segment_path(&self.dir, self.base, file)

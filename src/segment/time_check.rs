@@ -7,12 +7,12 @@
 use std::cmp::Reverse;
 use std::io;
 
-use super::headers::{Headers, before_damage};
+use super::headers::{HeaderReader, ignore_damage};
 use super::indexes::Indexes;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
 /// Bytes of a segment that are checked when its indexes are loaded, in addition to the first span and the longest span.
-const BUDGET: u64 = 256 << 10;
+const CHECK_BUDGET_BYTES: u64 = 256 << 10;
 
 /// Consecutive batches of a segment.
 #[derive(Clone, Copy, Debug)]
@@ -30,12 +30,12 @@ impl BatchSpan {
         self,
         entry: Option<(Timestamp, u32)>,
         base: Offset,
-        headers: &mut Headers<'_>,
+        headers: &mut HeaderReader<'_>,
     ) -> io::Result<bool> {
         let absolute = |relative| base.saturating_add(Offset::from(relative));
         let (largest, offset) = entry.map_or((NO_TIMESTAMP, None), |(time, relative)| (time, Some(absolute(relative))));
         let (mut file_pos, mut is_found) = (self.from, offset.is_none());
-        while let Some(batch) = before_damage(headers.at(file_pos))? {
+        while let Some(batch) = ignore_damage(headers.at(file_pos))? {
             if largest < batch.max_timestamp() {
                 return Ok(false);
             }
@@ -57,9 +57,9 @@ impl BatchSpan {
 
 /// Returns whether the time index lacks no entry before its last one.
 ///
-/// Reads the span before the first entry, then the spans between entries from the longest down, until [`BUDGET`] is used up.
+/// Reads the span before the first entry, then the spans between entries from the longest down, until [`CHECK_BUDGET_BYTES`] is used up.
 /// Entries are lost as a run, which makes their span a long one. `verify` reads all spans.
-pub(super) fn is_complete(indexes: &Indexes, base: Offset, headers: &mut Headers<'_>) -> io::Result<bool> {
+pub(super) fn is_complete(indexes: &Indexes, base: Offset, headers: &mut HeaderReader<'_>) -> io::Result<bool> {
     let position = |relative| indexes.offsets.lookup(relative).0.map_or(0, |entry| entry.file_pos);
     let mut entries = indexes.times.entries();
     let first = entries.next();
@@ -82,7 +82,7 @@ pub(super) fn is_complete(indexes: &Indexes, base: Offset, headers: &mut Headers
         if number > 0 {
             checked += u64::from(len);
         }
-        if BUDGET < checked {
+        if CHECK_BUDGET_BYTES < checked {
             break;
         }
         if !span.has_maximum(Some(entry), base, headers)? {

@@ -47,11 +47,11 @@ impl TimeIndex {
 
     /// Returns all entries in order.
     pub(super) fn entries(&self) -> impl Iterator<Item = (Timestamp, u32)> {
-        (0..self.len()).filter_map(|at| self.entry(at))
+        (0..self.len()).filter_map(|position| self.entry(position))
     }
 
-    fn entry(&self, at: usize) -> Option<(Timestamp, u32)> {
-        Some((self.timestamps.get(at)? as Timestamp, self.offsets.get(at)? as u32))
+    fn entry(&self, position: usize) -> Option<(Timestamp, u32)> {
+        Some((self.timestamps.get(position)? as Timestamp, self.offsets.get(position)? as u32))
     }
 
     /// Serializes the index in its file format.
@@ -107,7 +107,7 @@ mod tests {
     fn lookup_finds_largest_entry_at_or_below_timestamp() {
         for count in [0, 1, 2, 682, 683, 684, 2000u32] {
             let index = TimeIndex::default();
-            let entries: Vec<_> = (0..count).map(|at| (i64::from(at) * 10, at * 3)).collect();
+            let entries: Vec<_> = (0..count).map(|position| (i64::from(position) * 10, position * 3)).collect();
             entries.iter().for_each(|(timestamp, offset)| index.push(*timestamp, *offset));
             for target in (-5..i64::from(count) * 10 + 20).step_by(3) {
                 let expected = entries.iter().rev().find(|(timestamp, _)| *timestamp <= target);

@@ -35,7 +35,7 @@ fn hex<T: ?Sized>(serializer: impl Serializer<T>, value: &T) -> String {
 /// Asserts that `value` serializes to `expected` and back. For a fixed-length type, also asserts that other lengths are
 /// rejected.
 #[track_caller]
-fn both<T, D>(serializer: impl Serializer<T>, deserializer: D, value: &T, expected: &str)
+fn assert_round_trip<T, D>(serializer: impl Serializer<T>, deserializer: D, value: &T, expected: &str)
 where
     T: ToOwned + PartialEq + std::fmt::Debug + ?Sized,
     D: Deserializer<T>,
@@ -56,26 +56,26 @@ where
 /// The expected bytes were produced by the serializers of Kafka 4.2.1.
 #[test]
 fn encodings_match_kafka_serializers() {
-    both(ShortSerializer, ShortDeserializer, &-2, "fffe");
-    both(ShortSerializer, ShortDeserializer, &0x1234, "1234");
-    both(IntegerSerializer, IntegerDeserializer, &0x1234_5678, "12345678");
-    both(IntegerSerializer, IntegerDeserializer, &-1, "ffffffff");
-    both(LongSerializer, LongDeserializer, &0x1234_5678_9abc_def0, "123456789abcdef0");
-    both(LongSerializer, LongDeserializer, &i64::MIN, "8000000000000000");
-    both(FloatSerializer, FloatDeserializer, &1.5, "3fc00000");
-    both(FloatSerializer, FloatDeserializer, &-0.0, "80000000");
-    both(DoubleSerializer, DoubleDeserializer, &std::f64::consts::PI, "400921fb54442d18");
-    both(DoubleSerializer, DoubleDeserializer, &f64::NEG_INFINITY, "fff0000000000000");
-    both(BooleanSerializer, BooleanDeserializer, &true, "01");
-    both(BooleanSerializer, BooleanDeserializer, &false, "00");
-    both(StringSerializer, StringDeserializer, "카f", "ecb9b466");
-    both(StringSerializer, StringDeserializer, "", "");
-    both(StringSerializer, StringDeserializer, &"ab".to_owned(), "6162");
+    assert_round_trip(ShortSerializer, ShortDeserializer, &-2, "fffe");
+    assert_round_trip(ShortSerializer, ShortDeserializer, &0x1234, "1234");
+    assert_round_trip(IntegerSerializer, IntegerDeserializer, &0x1234_5678, "12345678");
+    assert_round_trip(IntegerSerializer, IntegerDeserializer, &-1, "ffffffff");
+    assert_round_trip(LongSerializer, LongDeserializer, &0x1234_5678_9abc_def0, "123456789abcdef0");
+    assert_round_trip(LongSerializer, LongDeserializer, &i64::MIN, "8000000000000000");
+    assert_round_trip(FloatSerializer, FloatDeserializer, &1.5, "3fc00000");
+    assert_round_trip(FloatSerializer, FloatDeserializer, &-0.0, "80000000");
+    assert_round_trip(DoubleSerializer, DoubleDeserializer, &std::f64::consts::PI, "400921fb54442d18");
+    assert_round_trip(DoubleSerializer, DoubleDeserializer, &f64::NEG_INFINITY, "fff0000000000000");
+    assert_round_trip(BooleanSerializer, BooleanDeserializer, &true, "01");
+    assert_round_trip(BooleanSerializer, BooleanDeserializer, &false, "00");
+    assert_round_trip(StringSerializer, StringDeserializer, "카f", "ecb9b466");
+    assert_round_trip(StringSerializer, StringDeserializer, "", "");
+    assert_round_trip(StringSerializer, StringDeserializer, &"ab".to_owned(), "6162");
     let uuid = Uuid::from_u128(0x123e_4567_e89b_12d3_a456_4266_1417_4000);
     let text = "31323365343536372d653839622d313264332d613435362d343236363134313734303030";
-    both(UuidSerializer, UuidDeserializer, &uuid, text);
-    both(BytesSerializer, BytesDeserializer, &[0_u8, 255][..], "00ff");
-    both(BytesSerializer, BytesDeserializer, &vec![1_u8], "01");
+    assert_round_trip(UuidSerializer, UuidDeserializer, &uuid, text);
+    assert_round_trip(BytesSerializer, BytesDeserializer, &[0_u8, 255][..], "00ff");
+    assert_round_trip(BytesSerializer, BytesDeserializer, &vec![1_u8], "01");
     assert_eq!(hex(VoidSerializer, &()), "null");
 }
 
@@ -115,7 +115,7 @@ fn borrowed_values_point_into_the_input() {
 fn none_serializes_as_null() {
     let nullable = NullableSerializer::new(IntegerSerializer);
     assert_eq!(hex(nullable, &None), "null");
-    both(nullable, NullableDeserializer::new(IntegerDeserializer), &Some(1), "00000001");
+    assert_round_trip(nullable, NullableDeserializer::new(IntegerDeserializer), &Some(1), "00000001");
     assert_eq!(hex(NullableSerializer::new(VoidSerializer), &Some(())), "null");
 }
 

@@ -9,8 +9,8 @@ use super::SerializerError;
 /// Fails if `value` contains NaN or an infinity, and reports its path. It traverses the value through serde without
 /// writing anything.
 pub(super) fn check_finite<T: Serialize + ?Sized>(value: &T) -> Result<(), SerializerError> {
-    match value.serialize(Finite) {
-        Err(Found::Number { number, path }) => {
+    match value.serialize(FiniteChecker) {
+        Err(FiniteCheckError::NonFinite { number, path }) => {
             let place = path.iter().rev().map(String::as_str).collect::<String>();
             let place = place.trim_start_matches('.');
             let place = if place.is_empty() { String::new() } else { format!(": found one at {place}") };
@@ -18,68 +18,72 @@ pub(super) fn check_finite<T: Serialize + ?Sized>(value: &T) -> Result<(), Seria
             Err(format!("JSON has no {number}{place}").into())
         }
         // Other errors are ignored, because the value has already been serialized successfully.
-        Ok(()) | Err(Found::Other) => Ok(()),
+        Ok(()) | Err(FiniteCheckError::Other) => Ok(()),
     }
 }
 
 /// The reason why the traversal stopped early.
 #[derive(Debug)]
-enum Found {
+enum FiniteCheckError {
     /// A non-finite number, with its path from the innermost element outwards.
-    Number {
+    NonFinite {
         number: f64,
         path: Vec<String>,
     },
     Other,
 }
 
-impl Found {
-    fn within(mut self, step: impl FnOnce() -> String) -> Self {
-        if let Found::Number { path, .. } = &mut self {
-            path.push(step());
+impl FiniteCheckError {
+    fn with_path_segment(mut self, segment: impl FnOnce() -> String) -> Self {
+        if let FiniteCheckError::NonFinite { path, .. } = &mut self {
+            path.push(segment());
         }
         self
     }
 }
 
-impl Display for Found {
+impl Display for FiniteCheckError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str("the check for non-finite floats stopped early")
     }
 }
 
-impl std::error::Error for Found {}
+impl std::error::Error for FiniteCheckError {}
 
-impl ser::Error for Found {
+impl ser::Error for FiniteCheckError {
     fn custom<T: Display>(_: T) -> Self {
-        Found::Other
+        FiniteCheckError::Other
     }
 }
 
-type Outcome = Result<(), Found>;
+type CheckResult = Result<(), FiniteCheckError>;
 
-struct Finite;
+struct FiniteChecker;
 
 /// The traversal state of a sequence, struct or map. `variant` is the name of the enclosing enum variant, or empty.
-struct Elements {
+struct CompoundChecker {
     variant: &'static str,
     count: usize,
 }
 
-impl Elements {
-    fn of(variant: &'static str) -> Result<Self, Found> {
-        Ok(Elements { variant, count: 0 })
+impl CompoundChecker {
+    fn new(variant: &'static str) -> Result<Self, FiniteCheckError> {
+        Ok(CompoundChecker { variant, count: 0 })
     }
 
-    fn next<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome {
+    fn check_next<T: Serialize + ?Sized>(&mut self, value: &T) -> CheckResult {
         let index = self.count;
         self.count += 1;
-        self.at(value, || format!("[{index}]"))
+        self.check_element(value, || format!("[{index}]"))
     }
 
-    fn at<T: Serialize + ?Sized>(&self, value: &T, step: impl FnOnce() -> String) -> Outcome {
-        let outcome = value.serialize(Finite).map_err(|found| found.within(step));
-        if self.variant.is_empty() { outcome } else { outcome.map_err(|found| found.within(|| field(self.variant))) }
+    fn check_element<T: Serialize + ?Sized>(&self, value: &T, segment: impl FnOnce() -> String) -> CheckResult {
+        let outcome = value.serialize(FiniteChecker).map_err(|error| error.with_path_segment(segment));
+        if self.variant.is_empty() {
+            outcome
+        } else {
+            outcome.map_err(|error| error.with_path_segment(|| field(self.variant)))
+        }
     }
 }
 
@@ -90,22 +94,22 @@ fn field(name: &str) -> String {
 /// Implements the serializer methods for types that cannot contain a float.
 macro_rules! fine {
     ($($method:ident: $type:ty,)*) => {
-        $(fn $method(self, _: $type) -> Outcome {
+        $(fn $method(self, _: $type) -> CheckResult {
             Ok(())
         })*
     };
 }
 
-impl Serializer for Finite {
+impl Serializer for FiniteChecker {
     type Ok = ();
-    type Error = Found;
-    type SerializeSeq = Elements;
-    type SerializeTuple = Elements;
-    type SerializeTupleStruct = Elements;
-    type SerializeTupleVariant = Elements;
-    type SerializeMap = Elements;
-    type SerializeStruct = Elements;
-    type SerializeStructVariant = Elements;
+    type Error = FiniteCheckError;
+    type SerializeSeq = CompoundChecker;
+    type SerializeTuple = CompoundChecker;
+    type SerializeTupleStruct = CompoundChecker;
+    type SerializeTupleVariant = CompoundChecker;
+    type SerializeMap = CompoundChecker;
+    type SerializeStruct = CompoundChecker;
+    type SerializeStructVariant = CompoundChecker;
 
     fine! {
         serialize_bool: bool, serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64,
@@ -114,31 +118,31 @@ impl Serializer for Finite {
         serialize_unit_struct: &'static str,
     }
 
-    fn serialize_f32(self, number: f32) -> Outcome {
+    fn serialize_f32(self, number: f32) -> CheckResult {
         self.serialize_f64(number.into())
     }
 
-    fn serialize_f64(self, number: f64) -> Outcome {
-        if number.is_finite() { Ok(()) } else { Err(Found::Number { number, path: Vec::new() }) }
+    fn serialize_f64(self, number: f64) -> CheckResult {
+        if number.is_finite() { Ok(()) } else { Err(FiniteCheckError::NonFinite { number, path: Vec::new() }) }
     }
 
-    fn serialize_none(self) -> Outcome {
+    fn serialize_none(self) -> CheckResult {
         Ok(())
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Outcome {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> CheckResult {
         value.serialize(self)
     }
 
-    fn serialize_unit(self) -> Outcome {
+    fn serialize_unit(self) -> CheckResult {
         Ok(())
     }
 
-    fn serialize_unit_variant(self, _: &'static str, _: u32, _: &'static str) -> Outcome {
+    fn serialize_unit_variant(self, _: &'static str, _: u32, _: &'static str) -> CheckResult {
         Ok(())
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Outcome {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> CheckResult {
         value.serialize(self)
     }
 
@@ -148,20 +152,20 @@ impl Serializer for Finite {
         _: u32,
         variant: &'static str,
         value: &T,
-    ) -> Outcome {
-        value.serialize(self).map_err(|found| found.within(|| field(variant)))
+    ) -> CheckResult {
+        value.serialize(self).map_err(|error| error.with_path_segment(|| field(variant)))
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Elements, Found> {
-        Elements::of("")
+    fn serialize_seq(self, _: Option<usize>) -> Result<CompoundChecker, FiniteCheckError> {
+        CompoundChecker::new("")
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Elements, Found> {
-        Elements::of("")
+    fn serialize_tuple(self, _: usize) -> Result<CompoundChecker, FiniteCheckError> {
+        CompoundChecker::new("")
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Elements, Found> {
-        Elements::of("")
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<CompoundChecker, FiniteCheckError> {
+        CompoundChecker::new("")
     }
 
     fn serialize_tuple_variant(
@@ -170,16 +174,16 @@ impl Serializer for Finite {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Elements, Found> {
-        Elements::of(variant)
+    ) -> Result<CompoundChecker, FiniteCheckError> {
+        CompoundChecker::new(variant)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Elements, Found> {
-        Elements::of("")
+    fn serialize_map(self, _: Option<usize>) -> Result<CompoundChecker, FiniteCheckError> {
+        CompoundChecker::new("")
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Elements, Found> {
-        Elements::of("")
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<CompoundChecker, FiniteCheckError> {
+        CompoundChecker::new("")
     }
 
     fn serialize_struct_variant(
@@ -188,23 +192,23 @@ impl Serializer for Finite {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Elements, Found> {
-        Elements::of(variant)
+    ) -> Result<CompoundChecker, FiniteCheckError> {
+        CompoundChecker::new(variant)
     }
 }
 
 /// Implements the serializer traits for compound types with unnamed elements.
 macro_rules! unnamed {
     ($($trait:ident::$method:ident,)*) => {
-        $(impl ser::$trait for Elements {
+        $(impl ser::$trait for CompoundChecker {
             type Ok = ();
-            type Error = Found;
+            type Error = FiniteCheckError;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome {
-                self.next(value)
+            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> CheckResult {
+                self.check_next(value)
             }
 
-            fn end(self) -> Outcome {
+            fn end(self) -> CheckResult {
                 Ok(())
             }
         })*
@@ -218,15 +222,15 @@ unnamed! {
 
 macro_rules! named {
     ($($trait:ident,)*) => {
-        $(impl ser::$trait for Elements {
+        $(impl ser::$trait for CompoundChecker {
             type Ok = ();
-            type Error = Found;
+            type Error = FiniteCheckError;
 
-            fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Outcome {
-                self.at(value, || field(name))
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> CheckResult {
+                self.check_element(value, || field(name))
             }
 
-            fn end(self) -> Outcome {
+            fn end(self) -> CheckResult {
                 Ok(())
             }
         })*
@@ -235,24 +239,24 @@ macro_rules! named {
 
 named! { SerializeStruct, SerializeStructVariant, }
 
-impl ser::SerializeMap for Elements {
+impl ser::SerializeMap for CompoundChecker {
     type Ok = ();
-    type Error = Found;
+    type Error = FiniteCheckError;
 
     /// Ignores the key, because JSON keys are strings and have already been written successfully.
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, _: &T) -> Outcome {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, _: &T) -> CheckResult {
         Ok(())
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome {
-        self.next(value)
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> CheckResult {
+        self.check_next(value)
     }
 
-    fn serialize_entry<K: Serialize + ?Sized, T: Serialize + ?Sized>(&mut self, key: &K, value: &T) -> Outcome {
-        self.at(value, || field(serde_json::to_string(key).unwrap_or_default().trim_matches('"')))
+    fn serialize_entry<K: Serialize + ?Sized, T: Serialize + ?Sized>(&mut self, key: &K, value: &T) -> CheckResult {
+        self.check_element(value, || field(serde_json::to_string(key).unwrap_or_default().trim_matches('"')))
     }
 
-    fn end(self) -> Outcome {
+    fn end(self) -> CheckResult {
         Ok(())
     }
 }

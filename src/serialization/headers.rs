@@ -8,7 +8,7 @@ pub struct AddedHeaders {
     /// The concatenated names and values.
     bytes: Vec<u8>,
     /// The ranges of each header's name and value in `bytes`.
-    places: Vec<(Range<usize>, Option<Range<usize>>)>,
+    ranges: Vec<(Range<usize>, Option<Range<usize>>)>,
 }
 
 impl AddedHeaders {
@@ -27,7 +27,7 @@ impl AddedHeaders {
     pub fn add(&mut self, name: &str, value: Option<&[u8]>) {
         let name = self.put(name.as_bytes());
         let value = value.map(|value| self.put(value));
-        self.places.push((name, value));
+        self.ranges.push((name, value));
     }
 
     fn put(&mut self, bytes: &[u8]) -> Range<usize> {
@@ -38,21 +38,21 @@ impl AddedHeaders {
 
     /// Returns the name and value of each header.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, Option<&[u8]>)> {
-        let bytes = |place: &Range<usize>| self.bytes.get(place.clone()).unwrap_or_default();
+        let bytes = |range: &Range<usize>| self.bytes.get(range.clone()).unwrap_or_default();
         // Every name was added as a `str`, so it is valid UTF-8.
-        let name = move |place| str::from_utf8(bytes(place)).unwrap_or_default();
-        self.places.iter().map(move |(place, value)| (name(place), value.as_ref().map(bytes)))
+        let name = move |range| str::from_utf8(bytes(range)).unwrap_or_default();
+        self.ranges.iter().map(move |(range, value)| (name(range), value.as_ref().map(bytes)))
     }
 
     /// Removes all headers, and keeps the allocated capacity.
     pub fn clear(&mut self) {
         self.bytes.clear();
-        self.places.clear();
+        self.ranges.clear();
     }
 
     /// Returns the allocated capacity in bytes.
     pub(crate) fn capacity(&self) -> usize {
-        self.bytes.capacity() + self.places.capacity() * size_of::<(Range<usize>, Option<Range<usize>>)>()
+        self.bytes.capacity() + self.ranges.capacity() * size_of::<(Range<usize>, Option<Range<usize>>)>()
     }
 }
 

@@ -36,7 +36,8 @@ pub struct JsonSerializer;
 impl<T: Serialize + ?Sized> Serializer<T> for JsonSerializer {
     fn serialize(&self, _: &str, _: &mut AddedHeaders, value: &T, out: &mut Vec<u8>) -> Result<(), SerializerError> {
         let has_null = Cell::new(false);
-        value.serialize(&mut serde_json::Serializer::with_formatter(out, Exact { has_null: &has_null }))?;
+        value
+            .serialize(&mut serde_json::Serializer::with_formatter(out, ExactFloatFormatter { has_null: &has_null }))?;
         // serde_json writes non-finite floats as null, so only values whose output has a null need a second pass.
         if has_null.get() { check_finite(value) } else { Ok(()) }
     }
@@ -46,15 +47,15 @@ impl<T: Serialize + ?Sized> Serializer<T> for JsonSerializer {
 const F32_LEN_MAX: usize = 32;
 
 /// The length of a number with at most 12 decimals, including the leading `0.`.
-const F32_LEN_SURE: usize = 14;
+const F32_SAFE_LEN: usize = 14;
 
 /// A compact JSON formatter that records whether it wrote a null, and writes more digits for the rare `f32` that would
 /// not round-trip.
-struct Exact<'a> {
+struct ExactFloatFormatter<'a> {
     has_null: &'a Cell<bool>,
 }
 
-impl Formatter for Exact<'_> {
+impl Formatter for ExactFloatFormatter<'_> {
     fn write_null<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
         self.has_null.set(true);
         CompactFormatter.write_null(writer)
@@ -69,13 +70,13 @@ impl Formatter for Exact<'_> {
         CompactFormatter.write_f32(&mut free, value)?;
         let len = F32_LEN_MAX - free.len();
         let shortest = text.get(..len).unwrap_or_default();
-        let comes_back = || {
+        let round_trips = || {
             let read = str::from_utf8(shortest).ok().and_then(|text| text.parse::<f64>().ok());
             read.is_some_and(|read| read as f32 == value)
         };
         // A number without an exponent and with up to 12 decimals never parses to the `f64` midway between two `f32`s:
         // its distance from that midpoint is at least 1 / 5^12 of the 25th bit, and an `f64` has 28 more bits.
-        if (len <= F32_LEN_SURE && !shortest.contains(&b'e')) || comes_back() {
+        if (len <= F32_SAFE_LEN && !shortest.contains(&b'e')) || round_trips() {
             return writer.write_all(shortest);
         }
         CompactFormatter.write_f64(writer, value.into())
@@ -146,7 +147,7 @@ mod tests {
         Other(f64),
     }
 
-    fn numbers(single: f32, double: f64) {
+    fn assert_floats_round_trip(single: f32, double: f64) {
         let inner = Inner { single, double };
         assert_round_trip(inner.clone());
         assert_round_trip(Flat { name: String::new(), inner: inner.clone() });
@@ -163,18 +164,18 @@ mod tests {
         fn random_floats_round_trip_bit_for_bit(single in any::<u32>(), double in any::<u64>(), price in 0..1_000_000_000_u64) {
             let (single, double) = (f32::from_bits(single), f64::from_bits(double));
             if single.is_finite() && double.is_finite() {
-                numbers(single, double);
+                assert_floats_round_trip(single, double);
             }
-            numbers(price as f32 / 100.0, price as f64 / 1000.0);
+            assert_floats_round_trip(price as f32 / 100.0, price as f64 / 1000.0);
         }
     }
 
     #[test]
     fn extreme_floats_round_trip() {
-        numbers(f32::from_bits(0x15ae_43fd), f64::from_bits(1)); // 7.038531e-26 rounds differently via f64
-        numbers(-0.0, -0.0);
-        numbers(f32::MAX, f64::MAX);
-        numbers(f32::from_bits(1), f64::MIN_POSITIVE);
+        assert_floats_round_trip(f32::from_bits(0x15ae_43fd), f64::from_bits(1)); // 7.038531e-26 rounds differently via f64
+        assert_floats_round_trip(-0.0, -0.0);
+        assert_floats_round_trip(f32::MAX, f64::MAX);
+        assert_floats_round_trip(f32::from_bits(1), f64::MIN_POSITIVE);
     }
 
     #[test]
@@ -211,13 +212,10 @@ mod tests {
             write(&Order { note: None, prices }),
             write(&Flat { name: String::new(), inner: Inner { single: 1.0, double: nan } }),
         ];
-        let where_it_is = ["", "", "", "[1]", ".Tuple[1]", ".Fields.radius", ".prices.pears[1]", ".double"];
-        for (refused, place) in refused.into_iter().zip(where_it_is) {
-            let (error, place) = (refused.unwrap_err(), format!("at {}", place.trim_start_matches('.')));
-            assert!(
-                error.contains("JSON has no ") && error.ends_with(place.trim_end_matches("at ")),
-                "{error}: {place}"
-            );
+        let paths = ["", "", "", "[1]", ".Tuple[1]", ".Fields.radius", ".prices.pears[1]", ".double"];
+        for (refused, path) in refused.into_iter().zip(paths) {
+            let (error, path) = (refused.unwrap_err(), format!("at {}", path.trim_start_matches('.')));
+            assert!(error.contains("JSON has no ") && error.ends_with(path.trim_end_matches("at ")), "{error}: {path}");
         }
         assert_round_trip((None::<f64>, (), Some(1.5)));
     }

@@ -39,7 +39,7 @@ impl<T, S: Serializer<T>> Serializer<[T]> for ListSerializer<S> {
         list: &[T],
         out: &mut Vec<u8>,
     ) -> Result<(), SerializerError> {
-        let count = int(list.len())?;
+        let count = encode_i32(list.len())?;
         if Serializer::<T>::fixed_len(&self.0).is_some() {
             out.push(CONSTANT_SIZE);
             self.put_nulls(list, out)?;
@@ -81,9 +81,9 @@ impl<S> ListSerializer<S> {
         S: Serializer<T>,
     {
         let nulls = || list.iter().enumerate().filter(|(_, value)| self.0.is_null(value));
-        out.extend_from_slice(&int(nulls().count())?);
-        nulls().try_for_each(|(place, _)| {
-            out.extend_from_slice(&int(place)?);
+        out.extend_from_slice(&encode_i32(nulls().count())?);
+        nulls().try_for_each(|(index, _)| {
+            out.extend_from_slice(&encode_i32(index)?);
             Ok(())
         })
     }
@@ -99,7 +99,7 @@ impl<S> ListSerializer<S> {
     where
         S: Serializer<T>,
     {
-        let at = out.len();
+        let start = out.len();
         out.extend_from_slice(&NULL_LEN);
         if self.0.is_null(value) {
             return Ok(());
@@ -107,10 +107,10 @@ impl<S> ListSerializer<S> {
         self.0.serialize(topic, headers, value, out)?;
         let len = out
             .len()
-            .checked_sub(at + NULL_LEN.len())
+            .checked_sub(start + NULL_LEN.len())
             .ok_or("the element serializer removed bytes from the output buffer")?;
-        if let Some(place) = out.get_mut(at..at + NULL_LEN.len()) {
-            place.copy_from_slice(&int(len)?);
+        if let Some(prefix) = out.get_mut(start..start + NULL_LEN.len()) {
+            prefix.copy_from_slice(&encode_i32(len)?);
         }
         Ok(())
     }
@@ -176,8 +176,8 @@ fn elements(mut bytes: &[u8], fixed_len: Option<usize>) -> Result<Vec<Option<&[u
                 nulls.push(take_count(rest)?);
             }
             let mut nulls = nulls.into_iter().peekable();
-            for place in 0..take_count(rest)? {
-                let is_null = nulls.next_if_eq(&place).is_some();
+            for index in 0..take_count(rest)? {
+                let is_null = nulls.next_if_eq(&index).is_some();
                 elements.push(if is_null { None } else { Some(take(rest, len)?) });
             }
             if nulls.next().is_some() {
@@ -201,8 +201,8 @@ fn elements(mut bytes: &[u8], fixed_len: Option<usize>) -> Result<Vec<Option<&[u
 }
 
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], DeserializerError> {
-    let (taken, behind) = rest.split_at_checked(len).ok_or("the list is truncated")?;
-    *rest = behind;
+    let (taken, remainder) = rest.split_at_checked(len).ok_or("the list is truncated")?;
+    *rest = remainder;
     Ok(taken)
 }
 
@@ -213,7 +213,7 @@ fn take_count(rest: &mut &[u8]) -> Result<usize, DeserializerError> {
 }
 
 /// Encodes a count, index or length as a big-endian `i32`.
-fn int(number: usize) -> Result<[u8; 4], SerializerError> {
+fn encode_i32(number: usize) -> Result<[u8; 4], SerializerError> {
     let number = i32::try_from(number)
         .map_err(|_| "a list has more than 2147483647 elements, or an element has more than that many bytes")?;
     Ok(number.to_be_bytes())
@@ -241,7 +241,7 @@ mod tests {
 
     /// Asserts that `list` serializes to `expected` and back, and that truncated or extended input is rejected.
     #[track_caller]
-    fn both<T, D>(serializer: impl Serializer<T>, deserializer: D, list: &[T], expected: &str)
+    fn assert_round_trip<T, D>(serializer: impl Serializer<T>, deserializer: D, list: &[T], expected: &str)
     where
         T: Clone + PartialEq + std::fmt::Debug + Send + Sync + 'static,
         D: Deserializer<T, Kept = T>,
@@ -262,48 +262,53 @@ mod tests {
     /// The expected bytes were produced by the `ListSerializer` of Kafka 4.2.1.
     #[test]
     fn encoding_matches_kafka_list_serializer() {
-        both(IntegerSerializer, IntegerDeserializer, &[1, -1], "00000000000000000200000001ffffffff");
+        assert_round_trip(IntegerSerializer, IntegerDeserializer, &[1, -1], "00000000000000000200000001ffffffff");
         let (serializer, deserializer) =
             (NullableSerializer::new(IntegerSerializer), NullableDeserializer::new(IntegerDeserializer));
         let expected = "00000000020000000100000003000000040000000100000002";
-        both(serializer, deserializer, &[Some(1), None, Some(2), None], expected);
-        both(IntegerSerializer, IntegerDeserializer, &[], "000000000000000000");
-        both(ShortSerializer, ShortDeserializer, &[7], "0000000000000000010007");
+        assert_round_trip(serializer, deserializer, &[Some(1), None, Some(2), None], expected);
+        assert_round_trip(IntegerSerializer, IntegerDeserializer, &[], "000000000000000000");
+        assert_round_trip(ShortSerializer, ShortDeserializer, &[7], "0000000000000000010007");
         let (serializer, deserializer) =
             (NullableSerializer::new(LongSerializer), NullableDeserializer::new(LongDeserializer));
-        both(serializer, deserializer, &[Some(7), None], "000000000100000001000000020000000000000007");
-        both(FloatSerializer, FloatDeserializer, &[1.5], "0000000000000000013fc00000");
-        both(DoubleSerializer, DoubleDeserializer, &[1.5], "0000000000000000013ff8000000000000");
+        assert_round_trip(serializer, deserializer, &[Some(7), None], "000000000100000001000000020000000000000007");
+        assert_round_trip(FloatSerializer, FloatDeserializer, &[1.5], "0000000000000000013fc00000");
+        assert_round_trip(DoubleSerializer, DoubleDeserializer, &[1.5], "0000000000000000013ff8000000000000");
         let uuid = uuid::Uuid::from_u128(0x123e_4567_e89b_12d3_a456_4266_1417_4000);
         let text = "31323365343536372d653839622d313264332d613435362d343236363134313734303030";
-        both(UuidSerializer, UuidDeserializer, &[uuid], &format!("000000000000000001{text}"));
+        assert_round_trip(UuidSerializer, UuidDeserializer, &[uuid], &format!("000000000000000001{text}"));
         let strings = [Some("ab".to_owned()), Some(String::new()), None, Some("c".to_owned())];
         let (serializer, deserializer) =
             (NullableSerializer::new(StringSerializer), NullableDeserializer::new(StringDeserializer));
-        both(serializer, deserializer, &strings, "010000000400000002616200000000ffffffff0000000163");
+        assert_round_trip(serializer, deserializer, &strings, "010000000400000002616200000000ffffffff0000000163");
         let (serializer, deserializer) =
             (NullableSerializer::new(BooleanSerializer), NullableDeserializer::new(BooleanDeserializer));
-        both(serializer, deserializer, &[Some(true), None], "01000000020000000101ffffffff");
+        assert_round_trip(serializer, deserializer, &[Some(true), None], "01000000020000000101ffffffff");
         let (serializer, deserializer) =
             (NullableSerializer::new(BytesSerializer), NullableDeserializer::new(BytesDeserializer));
-        both(serializer, deserializer, &[Some(vec![1_u8, 2, 3]), None], "010000000200000003010203ffffffff");
-        both(StringSerializer, StringDeserializer, &[] as &[String], "0100000000");
-        both(VoidSerializer, VoidDeserializer, &[(), ()], "0100000002ffffffffffffffff");
+        assert_round_trip(
+            serializer,
+            deserializer,
+            &[Some(vec![1_u8, 2, 3]), None],
+            "010000000200000003010203ffffffff",
+        );
+        assert_round_trip(StringSerializer, StringDeserializer, &[] as &[String], "0100000000");
+        assert_round_trip(VoidSerializer, VoidDeserializer, &[(), ()], "0100000002ffffffffffffffff");
     }
 
     #[test]
     fn malformed_lists_are_rejected() {
-        let refused =
+        let error_of =
             |hex: &str| read::<Vec<i32>>(&ListDeserializer::new(IntegerDeserializer), &bytes_of(hex)).unwrap_err();
-        assert!(refused("02").contains("byte [2]"));
-        assert!(refused("00000000010000000000000001").contains("null"), "integers are not nullable");
-        assert!(refused("00000000010000000100000001aaaaaaaa").contains("null index"));
-        assert!(refused("007fffffff").contains("is truncated"), "a huge count must not be allocated");
-        assert!(refused("00000000007fffffff").contains("is truncated"));
-        assert!(refused("017fffffff").contains("is truncated"));
-        assert!(refused("0100000001fffffffe").contains("out of range"), "a length of -2");
+        assert!(error_of("02").contains("byte [2]"));
+        assert!(error_of("00000000010000000000000001").contains("null"), "integers are not nullable");
+        assert!(error_of("00000000010000000100000001aaaaaaaa").contains("null index"));
+        assert!(error_of("007fffffff").contains("is truncated"), "a huge count must not be allocated");
+        assert!(error_of("00000000007fffffff").contains("is truncated"));
+        assert!(error_of("017fffffff").contains("is truncated"));
+        assert!(error_of("0100000001fffffffe").contains("out of range"), "a length of -2");
         assert!(
-            refused("010000000100000003aaaaaa").contains("3 bytes instead of 4"),
+            error_of("010000000100000003aaaaaa").contains("3 bytes instead of 4"),
             "the element deserializer's error is passed on"
         );
         let strings = ListDeserializer::new(StringDeserializer);
@@ -316,7 +321,7 @@ mod tests {
     fn nested_lists_round_trip_and_element_errors_propagate() {
         let inner = ListSerializer::new(ShortSerializer);
         let expected = format!("01000000010000000b{}", "0000000000000000010007");
-        both(inner, ListDeserializer::new(ShortDeserializer), &[vec![7_i16]], &expected);
+        assert_round_trip(inner, ListDeserializer::new(ShortDeserializer), &[vec![7_i16]], &expected);
 
         struct Failing;
         impl Serializer<i32> for Failing {

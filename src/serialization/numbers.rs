@@ -35,7 +35,7 @@ macro_rules! numbers {
             type Kept = $type;
 
             fn deserialize(&self, _: &str, _: Headers<'_>, bytes: &[u8]) -> Result<$type, DeserializerError> {
-                exactly(bytes).map(<$type>::from_be_bytes)
+                to_array(bytes).map(<$type>::from_be_bytes)
             }
 
             fn lend<'a>(kept: &'a $type, _: &'a [u8]) -> &'a $type {
@@ -85,7 +85,7 @@ impl Deserializer<bool> for BooleanDeserializer {
     type Kept = bool;
 
     fn deserialize(&self, _: &str, _: Headers<'_>, bytes: &[u8]) -> Result<bool, DeserializerError> {
-        match exactly(bytes)? {
+        match to_array(bytes)? {
             [0] => Ok(false),
             [1] => Ok(true),
             [byte] => Err(format!("byte {byte} is neither 0 nor 1").into()),
@@ -98,6 +98,6 @@ impl Deserializer<bool> for BooleanDeserializer {
 }
 
 /// Converts `bytes` to an array, and fails unless there are exactly `LEN` bytes.
-fn exactly<const LEN: usize>(bytes: &[u8]) -> Result<[u8; LEN], DeserializerError> {
+fn to_array<const LEN: usize>(bytes: &[u8]) -> Result<[u8; LEN], DeserializerError> {
     bytes.try_into().map_err(|_| format!("{} bytes instead of {LEN}", bytes.len()).into())
 }

@@ -3,62 +3,62 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use super::access::{Access, Operation, Resource};
-use super::protocol::{Disconnect, ErrorCode, Refused};
-use super::threads::{Lane, Lanes};
+use super::access::{AccessControl, Operation, Resource};
+use super::protocol::{ApiError, Disconnect, ErrorCode};
+use super::threads::{WorkQueue, WorkQueues};
 use crate::broker::Engine;
 use crate::config::ServerConfig;
 use crate::group::wire::MemberMemory;
-use crate::share::wire::{RemoteMembers, Session};
+use crate::share::wire::{RemoteMembers, ShareSession};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::topic::is_internal;
 
 /// Maximum length in bytes of a group id, member id or transactional id. It must fit in a record's string field with a
 /// short suffix.
-pub(super) const ID_LEN_MAX: usize = 32_700;
+pub(super) const MAX_ID_BYTES: usize = 32_700;
 
 /// The state shared by all connections of a server.
-pub(super) struct Node {
+pub(super) struct ServerContext {
     pub(super) engine: Arc<Engine>,
     pub(super) config: ServerConfig,
     /// Kafka's `cluster.id` of the data directory.
     pub(super) cluster_id: String,
     /// Kafka's `node.id` of the data directory.
     pub(super) id: i32,
-    pub(super) access: Access,
-    pub(super) lanes: Lanes,
+    pub(super) access: AccessControl,
+    pub(super) work_queues: WorkQueues,
     pub(super) member_memory: MemberMemory,
     pub(super) share_members: Arc<RemoteMembers>,
 }
 
 /// A host name or IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Address {
+pub(super) struct HostAndPort {
     pub(super) host: String,
     pub(super) port: u16,
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for HostAndPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Address { host, port } = self;
+        let HostAndPort { host, port } = self;
         if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
     }
 }
 
 /// One connected client, as request handlers see it.
 pub(super) struct Client {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<ServerContext>,
     /// The advertised address at which this client reaches the server.
-    pub(super) server_address: Arc<Address>,
+    pub(super) server_address: Arc<HostAndPort>,
     pub(super) peer: SocketAddr,
     /// The client's share sessions. They end with the connection, which releases their acquired records.
-    pub(super) share_sessions: Mutex<Vec<Arc<Session>>>,
+    pub(super) share_sessions: Mutex<Vec<Arc<ShareSession>>>,
     /// The authenticated principal. Until it is set, every operation is denied.
     principal: OnceLock<String>,
 }
 
 impl Client {
-    pub(super) fn new(node: Arc<Node>, server_address: Arc<Address>, peer: SocketAddr) -> Self {
+    pub(super) fn new(node: Arc<ServerContext>, server_address: Arc<HostAndPort>, peer: SocketAddr) -> Self {
         Client { node, server_address, peer, share_sessions: Mutex::default(), principal: OnceLock::new() }
     }
 
@@ -77,19 +77,19 @@ impl Client {
 
     /// Sets the authenticated principal. Returns `false` if the connection already authenticated as a different
     /// principal.
-    pub(super) fn identify(&self, principal: &str) -> bool {
+    pub(super) fn set_principal(&self, principal: &str) -> bool {
         self.principal.get_or_init(|| principal.to_owned()) == principal
     }
 
-    pub(super) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub(super) fn is_authorized(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.principal().is_some_and(|principal| self.node.access.allows(principal, operation, resource))
     }
 
     /// Fails if the ACLs deny the operation, or if the resource is a group id that clients may not use.
-    pub(super) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Refused> {
-        if !self.may(operation, resource) {
+    pub(super) fn authorize(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ApiError> {
+        if !self.is_authorized(operation, resource) {
             tracing::debug!(peer = %self.peer, principal = self.principal(), "no rule allows {operation:?} on {resource:?}");
-            return Err(Refused::from(match resource {
+            return Err(ApiError::from(match resource {
                 Resource::Topic(_) | Resource::AnyTopic => ErrorCode::TopicAuthorizationFailed,
                 Resource::Group(_) => ErrorCode::GroupAuthorizationFailed,
                 Resource::TransactionalId(_) => ErrorCode::TransactionalIdAuthorizationFailed,
@@ -98,25 +98,25 @@ impl Client {
         }
         let Resource::Group(group) = resource else { return Ok(()) };
         // The engine reads each internal topic with a group of the same name. Clients may only describe those groups.
-        let changes_the_engines = is_internal(group) && operation != Operation::Describe;
-        let is_invalid = group.is_empty() || ID_LEN_MAX < group.len() || changes_the_engines;
+        let is_reserved = is_internal(group) && operation != Operation::Describe;
+        let is_invalid = group.is_empty() || MAX_ID_BYTES < group.len() || is_reserved;
         if is_invalid { Err(ErrorCode::InvalidGroupId.into()) } else { Ok(()) }
     }
 
     /// Returns the operations that the client may perform on `resource` as Kafka's bit field, or `i32::MIN` unless
     /// `is_requested`.
-    pub(super) fn operations(&self, resource: Resource<'_>, has_asked: bool) -> i32 {
-        let allowed = resource.operations().iter().filter(|operation| self.may(**operation, resource));
-        if has_asked { allowed.map(|operation| 1 << *operation as i32).sum() } else { i32::MIN }
+    pub(super) fn authorized_operations(&self, resource: Resource<'_>, is_requested: bool) -> i32 {
+        let allowed = resource.operations().iter().filter(|operation| self.is_authorized(**operation, resource));
+        if is_requested { allowed.map(|operation| 1 << *operation as i32).sum() } else { i32::MIN }
     }
 
     /// Runs blocking `work` on a separate thread, so that the connection's task does not block.
-    pub(super) async fn wait_for<T: Send + 'static>(
+    pub(super) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
-        lane: Lane,
+        queue: WorkQueue,
         work: impl FnOnce(&Client) -> T + Send + 'static,
     ) -> Result<T, Disconnect> {
         let client = Arc::clone(self);
-        self.node.lanes.run(lane, move || work(&client)).await
+        self.node.work_queues.run(queue, move || work(&client)).await
     }
 }

@@ -22,12 +22,12 @@ fn produce(server: &Server, acks: i16, timeout_ms: i32) -> (ErrorCode, i64) {
     let topic_data = vec![wire::TopicProduceData { name: text("t"), partition_data, ..Default::default() }];
     let mut frame = BytesMut::from(&[0, 0, 0, 3, 0, 0, 0, 0, 0, 0][..]);
     wire::ProduceRequestData { acks, timeout_ms, topic_data, ..Default::default() }.write(&mut frame, 3).unwrap();
-    let (mut stream, mut answer) = (TcpStream::connect(server.local_addr()).unwrap(), Vec::new());
+    let (mut stream, mut response) = (TcpStream::connect(server.local_addr()).unwrap(), Vec::new());
     stream.write_all(&[&(frame.len() as u32).to_be_bytes(), &*frame].concat()).unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
-    stream.read_to_end(&mut answer).unwrap();
-    let answer = wire::ProduceResponseData::read(&mut answer.split_off(8).into(), 3).unwrap();
-    let partition = &answer.responses[0].partition_responses[0];
+    stream.read_to_end(&mut response).unwrap();
+    let response = wire::ProduceResponseData::read(&mut response.split_off(8).into(), 3).unwrap();
+    let partition = &response.responses[0].partition_responses[0];
     (partition.error_code.into(), partition.base_offset)
 }
 
@@ -48,7 +48,7 @@ fn produce_with_acks_all_waits_for_the_sync() {
 }
 
 /// Sends a `ListOffsets` request for partition 0.
-fn ask_for_offset(server: &Server, timestamp: i64) -> TcpStream {
+fn send_list_offsets(server: &Server, timestamp: i64) -> TcpStream {
     let partitions = vec![wire::ListOffsetsPartition { timestamp, ..Default::default() }];
     let topics = vec![wire::ListOffsetsTopic { name: text("t"), partitions, ..Default::default() }];
     let mut frame = BytesMut::from(&[0, 2, 0, 1, 0, 0, 0, 0, 0, 0][..]);
@@ -65,10 +65,10 @@ fn send(server: &Server, frame: &[u8]) -> TcpStream {
     stream
 }
 
-fn offset_in(mut stream: TcpStream) -> Option<i64> {
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).ok()?;
-    answer.last_chunk().copied().map(i64::from_be_bytes)
+fn read_listed_offset(mut stream: TcpStream) -> Option<i64> {
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).ok()?;
+    response.last_chunk().copied().map(i64::from_be_bytes)
 }
 
 #[test]
@@ -81,11 +81,11 @@ fn list_offsets_latest_waits_for_the_sync_without_blocking_earliest() {
     produce(&server, -1, 60_000);
     faults.hold_syncs();
     produce(&server, 1, 60_000);
-    let latest: Vec<_> = (0..40).map(|_| ask_for_offset(&server, -1)).collect();
-    let earliest = offset_in(ask_for_offset(&server, -2));
+    let latest: Vec<_> = (0..40).map(|_| send_list_offsets(&server, -1)).collect();
+    let earliest = read_listed_offset(send_list_offsets(&server, -2));
     faults.release();
     assert_eq!(earliest, Some(0));
-    assert!(latest.into_iter().all(|stream| offset_in(stream) == Some(2)));
+    assert!(latest.into_iter().all(|stream| read_listed_offset(stream) == Some(2)));
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn large_commit_waiting_for_a_sync_does_not_block_a_large_fetch() {
     let fetched = send(&server, &fetch).read_exact(&mut [0; 4]);
     faults.release();
     fetched.unwrap();
-    let mut answer = Vec::new();
-    committing.read_to_end(&mut answer).unwrap();
-    assert!(answer.ends_with(&[0, 0]), "the commit should succeed");
+    let mut response = Vec::new();
+    committing.read_to_end(&mut response).unwrap();
+    assert!(response.ends_with(&[0, 0]), "the commit should succeed");
 }

@@ -7,19 +7,19 @@ use tokio::time::Instant;
 use crate::sync::Mutex;
 
 /// Allows at most one log message per second.
-pub(super) struct Seldom(Mutex<Option<Instant>>);
+pub(super) struct LogRateLimiter(Mutex<Option<Instant>>);
 
-impl Seldom {
+impl LogRateLimiter {
     pub(super) const fn new() -> Self {
-        Seldom(Mutex::new(None))
+        LogRateLimiter(Mutex::new(None))
     }
 
-    pub(super) fn is_due(&self) -> bool {
+    pub(super) fn should_log(&self) -> bool {
         let mut last = self.0.lock();
-        let is_due = last.is_none_or(|last| Duration::from_secs(1) <= last.elapsed());
-        if is_due {
+        let should_log = last.is_none_or(|last| Duration::from_secs(1) <= last.elapsed());
+        if should_log {
             *last = Some(Instant::now());
         }
-        is_due
+        should_log
     }
 }

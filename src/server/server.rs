@@ -8,10 +8,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::access::Access;
-use super::client::Node;
-use super::net::{Listener, Network};
-use super::threads::{Lanes, Threads};
+use super::access::AccessControl;
+use super::client::ServerContext;
+use super::net::{ConnectionAcceptor, Listener};
+use super::threads::{ServerRuntime, WorkQueues};
 use crate::broker::Broker;
 use crate::config::ServerConfig;
 use crate::error::Result;
@@ -20,7 +20,7 @@ use crate::share::wire::RemoteMembers;
 use crate::sync::Arc;
 
 /// How long shutdown waits for connections to send their pending responses.
-const ENDING_MAX: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval at which the certificate, credentials and ACL files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,10 +45,10 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Server {
     addresses: Vec<SocketAddr>,
     advertised: Vec<String>,
-    ending: watch::Sender<bool>,
+    shutdown: watch::Sender<bool>,
     share_members: Arc<RemoteMembers>,
     /// `None` after shutdown.
-    threads: Option<Threads>,
+    threads: Option<ServerRuntime>,
     accepting: Vec<JoinHandle<()>>,
 }
 
@@ -67,32 +67,32 @@ impl Server {
     pub fn bind(broker: &Broker, config: ServerConfig) -> Result<Self> {
         config.check()?;
         broker.engine().check_open()?;
-        let access = Access::load(&config)?;
+        let access = AccessControl::load(&config)?;
         let listeners = Listener::open_all(&config)?;
         let (cluster_id, id) = broker.identity()?;
-        let (threads, lanes) = (Threads::start(&config)?, Lanes::new(&config));
+        let (threads, work_queues) = (ServerRuntime::start(&config)?, WorkQueues::new(&config));
         let share_members = RemoteMembers::new(&broker.engine().shares, &config);
-        let node = Arc::new(Node {
+        let node = Arc::new(ServerContext {
             engine: Arc::clone(broker.engine()),
             member_memory: MemberMemory::new(config.get_queued_max_request_bytes() / 2),
             config,
             cluster_id,
             id,
             access,
-            lanes,
+            work_queues,
             share_members,
         });
         let handle = threads.handle().clone();
         let mut server = Server {
             addresses: listeners.iter().map(Listener::local_addr).collect(),
             advertised: listeners.iter().map(Listener::advertised_addr).collect(),
-            ending: watch::Sender::new(false),
+            shutdown: watch::Sender::new(false),
             share_members: Arc::clone(&node.share_members),
             threads: Some(threads),
             accepting: Vec::new(),
         };
         let _in_runtime = handle.enter();
-        let network = Network::new(&node, server.ending.subscribe());
+        let network = ConnectionAcceptor::new(&node, server.shutdown.subscribe());
         for listener in listeners {
             server.accepting.push(handle.spawn(Arc::clone(&network).accept(listener)?));
         }
@@ -125,16 +125,16 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         let Some(threads) = self.threads.take() else { return };
-        self.share_members.note_ending();
-        let _ = self.ending.send(true);
+        self.share_members.mark_shutting_down();
+        let _ = self.shutdown.send(true);
         let accepting = std::mem::take(&mut self.accepting);
-        threads.end(async {
+        threads.shut_down(async {
             let ended = async {
                 for listener in accepting {
                     let _ = listener.await;
                 }
             };
-            let _ = timeout(ENDING_MAX, ended).await;
+            let _ = timeout(SHUTDOWN_TIMEOUT, ended).await;
         });
     }
 }
@@ -145,11 +145,11 @@ impl fmt::Debug for Server {
     }
 }
 
-async fn reload(node: Arc<Node>) {
+async fn reload(node: Arc<ServerContext>) {
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
-        let same = Arc::clone(&node);
+        let cloned = Arc::clone(&node);
         // Bypass the work queues, so that clients cannot delay the revocation of their own permissions.
-        let _ = tokio::task::spawn_blocking(move || same.access.reload()).await; // retried on the next tick
+        let _ = tokio::task::spawn_blocking(move || cloned.access.reload()).await; // retried on the next tick
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::group::{MemberInfo, ShareGroup};
 use super::in_flight::{InFlight, Micros};
-use super::partition::{Counts, SharePartition};
+use super::partition::{DeliveryCounters, SharePartition};
 use crate::error::Result;
 use crate::group::{GroupListing, GroupState, SHARE_PROTOCOL_TYPE};
 use crate::sync::Arc;
@@ -178,7 +178,7 @@ pub(super) fn describe(group: &ShareGroup, state: GroupState) -> ShareGroupDescr
         topics: member.topics.iter().map(ToString::to_string).collect(),
     };
     let members = group.members.lock().by_number.values().map(describe_member).collect();
-    let mut partitions: Vec<_> = group.shares().iter().map(describe_partition).collect();
+    let mut partitions: Vec<_> = group.share_partitions().iter().map(describe_partition).collect();
     partitions.sort_by(|a, b| a.partition.cmp(&b.partition));
     ShareGroupDescription { listing, members, partitions }
 }
@@ -186,12 +186,13 @@ pub(super) fn describe(group: &ShareGroup, state: GroupState) -> ShareGroupDescr
 fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription {
     let now = share.now();
     let mut state = share.state.lock();
-    let _ = share.follow_log_start(&mut state);
-    let Counts { acquired, accepted, released, rejected, expired, dead_letters, in_hand } = state.counts;
+    let _ = share.advance_to_log_start(&mut state);
+    let DeliveryCounters { acquired, accepted, released, rejected, expired, dead_letters, processing_time: in_hand } =
+        state.counters;
     let ended = accepted + released + rejected;
     let mut description = SharePartitionDescription {
-        is_held_up: share.is_held_up(&state),
-        dead_letter_error: state.dead_letters.as_ref().map(|(error, _)| error.to_string()),
+        is_held_up: share.is_at_capacity(&state),
+        dead_letter_error: state.dead_letter_failure.as_ref().map(|(error, _)| error.to_string()),
         lost: state.lost,
         acquired,
         accepted,
@@ -217,12 +218,12 @@ pub(super) fn describe_state(partition: &Partition, in_flight: &InFlight, now: M
         start,
         end,
         backlog: log_end.map(|log_end| in_flight.backlog(log_end)),
-        in_hand: in_flight.held_count(),
+        in_hand: in_flight.acquired_count(),
         waiting: in_flight.waiting_count(),
         is_held_up: false,
-        dead_letters_under_way: in_flight.dead_count(),
+        dead_letters_under_way: in_flight.archiving_count(),
         dead_letter_error: None,
-        next_due: next_due.map(|until| left(until, now)),
+        next_due: next_due.map(|until| duration_between(until, now)),
         oldest: None,
         lost: 0,
         acquired: 0,
@@ -235,25 +236,25 @@ pub(super) fn describe_state(partition: &Partition, in_flight: &InFlight, now: M
     }
 }
 
-/// Returns the timestamp of the first record at or after `start`.
-pub(super) fn oldest(partition: &Partition, start: Offset) -> Option<Timestamp> {
-    if partition.high_watermark().ok()? <= start {
+/// Returns the timestamp of the first record at or after `start_offset`.
+pub(super) fn oldest(partition: &Partition, start_offset: Offset) -> Option<Timestamp> {
+    if partition.high_watermark().ok()? <= start_offset {
         return None;
     }
-    let records = partition.fetch(start, &FetchOptions::new().max_bytes(1)).ok()?.decode(true).ok()?;
+    let records = partition.fetch(start_offset, &FetchOptions::new().max_bytes(1)).ok()?.decode(true).ok()?;
     Some(records.iter().next()?.timestamp())
 }
 
 pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecordDescription>> {
-    let (now, state) = (share.now(), share.usable()?);
-    let reason = |offset| SharePartition::reason(&state, offset);
-    let held = state.in_flight.held().map(|(first, held)| ShareRecordDescription {
+    let (now, state) = (share.now(), share.lock_open_state()?);
+    let reason = |offset| SharePartition::failure_reason(&state, offset);
+    let held = state.in_flight.acquired_runs().map(|(first, held)| ShareRecordDescription {
         first,
         last: held.last,
         state: ShareRecordState::ACQUIRED,
-        delivery_count: held.count,
-        since: Some(left(now, held.since)),
-        until: Some(left(held.until, now)),
+        delivery_count: held.delivery_count,
+        since: Some(duration_between(now, held.acquired_at)),
+        until: Some(duration_between(held.lock_expiry, now)),
         reason: reason(first),
     });
     let waiting = state.in_flight.waiting_runs().map(|(first, last, until, delivery_count)| ShareRecordDescription {
@@ -262,7 +263,7 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
         state: ShareRecordState::Waiting,
         delivery_count,
         since: None,
-        until: until.map(|until| left(until, now)),
+        until: until.map(|until| duration_between(until, now)),
         reason: reason(first),
     });
     let dead = state.in_flight.archiving_runs().map(|(first, last, delivery_count)| ShareRecordDescription {
@@ -279,7 +280,7 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
     Ok(records)
 }
 
-fn left(later: Micros, earlier: Micros) -> Duration {
+fn duration_between(later: Micros, earlier: Micros) -> Duration {
     Duration::from_micros(later.saturating_sub(earlier))
 }
 

@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::in_flight::{ClockReading, InFlight, Micros};
-use super::isolation::Isolation;
-use super::partition::{Round, SharePartition, micros};
-use super::settings::rules::Rules;
+use super::isolation::PoisonIsolation;
+use super::partition::{SharePartition, WriteRound, micros};
+use super::settings::rules::GroupRules;
 use super::settings::stored::StoredSettings;
 use super::state::log::{SnapshotContent, StateLog, StateWriter};
 use super::state::record::StateKey;
 use crate::clock::Clock;
 use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{Coordinator, SharedTopic};
+use crate::group::{GroupCoordinator, SharedTopic};
 use crate::log::OffsetSpec;
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic::{Partition, Topic, Topics};
@@ -25,38 +25,38 @@ use crate::wait::{Timer, Waiters};
 
 /// Services and state that all share groups of a broker use.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct ShareContext {
     pub(super) topics: Arc<Topics>,
-    pub(super) coordinator: Arc<Coordinator>,
+    pub(super) coordinator: Arc<GroupCoordinator>,
     pub(super) clock: Arc<dyn Clock>,
     /// The timer for tasks that may block on disk I/O.
     pub(super) timer: Arc<Timer>,
-    pub(super) log: StateLog,
+    pub(super) state_log: StateLog,
     /// The instant from which [`Micros`] values are measured.
-    pub(super) opened: Instant,
-    pub(super) last_number: Mutex<u32>,
+    pub(super) opened_at: Instant,
+    pub(super) last_member_number: Mutex<u32>,
     pub(super) settings: StoredSettings,
-    pub(super) isolation: Isolation,
+    pub(super) isolation: PoisonIsolation,
 }
 
-impl Shared {
+impl ShareContext {
     /// Allocates a number that identifies a member or share session as the owner of acquisition locks. It is never 0.
-    pub(super) fn next_number(&self) -> u32 {
-        let mut last = self.last_number.lock();
+    pub(super) fn next_member_number(&self) -> u32 {
+        let mut last = self.last_member_number.lock();
         *last = last.checked_add(1).unwrap_or(1);
         *last
     }
 
-    pub(super) fn micros(&self, instant: Instant) -> Micros {
-        micros(instant.saturating_duration_since(self.opened))
+    pub(super) fn to_micros(&self, to_instant: Instant) -> Micros {
+        micros(to_instant.saturating_duration_since(self.opened_at))
     }
 
     pub(super) fn read_clocks(&self) -> ClockReading {
-        ClockReading { monotonic: self.micros(self.clock.instant()), wall: self.clock.now() }
+        ClockReading { monotonic: self.to_micros(self.clock.instant()), wall: self.clock.now() }
     }
 
-    pub(super) fn instant(&self, at: Micros) -> Instant {
-        self.opened + Duration::from_micros(at)
+    pub(super) fn to_instant(&self, at: Micros) -> Instant {
+        self.opened_at + Duration::from_micros(at)
     }
 }
 
@@ -64,50 +64,50 @@ impl Shared {
 #[derive(Debug)]
 pub(crate) struct ShareGroup {
     pub(super) name: Arc<str>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) context: Arc<ShareContext>,
     /// Hashes record keys for `share.order=key`.
     pub(super) hasher: RandomState,
     /// The settings that apply to all members, or `None` until the first member has joined.
-    rules: ArcSwapOption<Rules>,
-    pub(super) members: Mutex<Members>,
+    rules: ArcSwapOption<GroupRules>,
+    pub(super) members: Mutex<GroupMembers>,
     /// Write-locked, after `members`, while the settings change. Read-locked by members while they acquire records.
-    adopting: RwLock<()>,
+    rules_lock: RwLock<()>,
     /// The queue's job timeout in microseconds. Written under `members`; a stale value affects one delivery.
-    job_time_limit: AtomicU64,
+    job_timeout: AtomicU64,
     /// The share-partitions by topic id and partition number. A thread that adds entries holds `add_lock`.
     partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
-    adding: Mutex<()>,
+    add_lock: Mutex<()>,
     /// Whether a suspected poison record (one that may crash the process) is acquired. The group delivers one at a
     /// time.
-    has_suspect: AtomicBool,
+    has_poison_suspect: AtomicBool,
     /// Incremented whenever records become available. `waiters` holds the members that wait for the next increment.
-    freed: AtomicI64,
+    availability_version: AtomicI64,
     waiters: Waiters,
 }
 
 /// The current members of a group, and the settings that they joined with.
 #[derive(Debug, Default)]
-pub(super) struct Members {
+pub(super) struct GroupMembers {
     pub(super) by_number: BTreeMap<u32, MemberInfo>,
     /// The most recent settings of the group's local members.
-    local_rules: Option<Arc<Rules>>,
+    local_rules: Option<Arc<GroupRules>>,
     /// The most recent settings of the queue's handles.
     queue_config: Option<ShareConsumerConfig>,
     /// Whether joins are rejected because the group is being reset or deleted.
-    is_kept_empty: bool,
+    is_join_blocked: bool,
 }
 
 /// Guard of an empty group. No member can join the group until the guard is dropped.
 #[derive(Debug)]
-pub(super) struct Empty {
+pub(super) struct EmptyGroupGuard {
     pub(super) group: Arc<ShareGroup>,
     /// Whether the group was deleted, in which case joins stay blocked after the drop.
     pub(super) is_deleted: bool,
 }
 
-impl Drop for Empty {
+impl Drop for EmptyGroupGuard {
     fn drop(&mut self) {
-        self.group.members.lock().is_kept_empty = self.is_deleted;
+        self.group.members.lock().is_join_blocked = self.is_deleted;
     }
 }
 
@@ -135,17 +135,17 @@ pub(super) enum MemberKind {
     Remote,
 }
 
-impl Members {
-    fn has(&self, kind: MemberKind) -> bool {
+impl GroupMembers {
+    fn has_member_of_kind(&self, kind: MemberKind) -> bool {
         self.by_number.values().any(|member| member.kind == kind)
     }
 
     fn has_local(&self) -> bool {
-        self.has(MemberKind::Consumer) || self.has(MemberKind::Queue)
+        self.has_member_of_kind(MemberKind::Consumer) || self.has_member_of_kind(MemberKind::Queue)
     }
 
-    fn check_not_kept_empty(&self, group: &str) -> Result<()> {
-        if self.is_kept_empty {
+    fn check_joinable(&self, group: &str) -> Result<()> {
+        if self.is_join_blocked {
             return Err(Error::illegal_state(format!(
                 "cannot use group {group} while it is being reset or deleted: try again"
             )));
@@ -155,19 +155,19 @@ impl Members {
 }
 
 impl ShareGroup {
-    pub(super) fn new(name: &str, shared: &Arc<Shared>) -> Arc<Self> {
+    pub(super) fn new(name: &str, context: &Arc<ShareContext>) -> Arc<Self> {
         Arc::new(ShareGroup {
             name: name.into(),
-            shared: Arc::clone(shared),
+            context: Arc::clone(context),
             hasher: RandomState::new(),
             rules: ArcSwapOption::empty(),
             members: Mutex::default(),
-            adopting: RwLock::default(),
-            job_time_limit: AtomicU64::new(micros(ShareConsumerConfig::new().get_max_poll_interval())),
+            rules_lock: RwLock::default(),
+            job_timeout: AtomicU64::new(micros(ShareConsumerConfig::new().get_max_poll_interval())),
             partitions: RwLock::default(),
-            adding: Mutex::default(),
-            has_suspect: AtomicBool::new(false),
-            freed: AtomicI64::new(0),
+            add_lock: Mutex::default(),
+            has_poison_suspect: AtomicBool::new(false),
+            availability_version: AtomicI64::new(0),
             waiters: Waiters::default(),
         })
     }
@@ -185,32 +185,34 @@ impl ShareGroup {
         kind: MemberKind,
         wakeups: &mut DeferredWakeups,
     ) -> Result<u32> {
-        let (number, begun) = {
+        let (number, rule_changes) = {
             let mut members = self.members.lock();
-            members.check_not_kept_empty(&self.name)?;
-            let rules = Rules::new(config);
-            let begun = match (kind, self.rules().filter(|_| members.has_local())) {
+            members.check_joinable(&self.name)?;
+            let rules = GroupRules::new(config);
+            let rule_changes = match (kind, self.rules().filter(|_| members.has_local())) {
                 (MemberKind::UnconfiguredQueue, _) => Vec::new(),
                 #[cfg(feature = "server")]
                 (MemberKind::Remote, Some(_)) => Vec::new(),
-                (_, Some(former)) if kind == MemberKind::Consumer || members.has(MemberKind::Consumer) => {
-                    former.check_same(&self.name, &rules).map(|()| Vec::new())?
+                (_, Some(current))
+                    if kind == MemberKind::Consumer || members.has_member_of_kind(MemberKind::Consumer) =>
+                {
+                    current.check_same(&self.name, &rules).map(|()| Vec::new())?
                 }
-                _ => self.adopt(&members, rules)?,
+                _ => self.apply_rules(&members, rules)?,
             };
             if matches!(kind, MemberKind::Consumer | MemberKind::Queue) {
                 members.local_rules = self.rules();
             }
             if kind == MemberKind::Queue {
                 members.queue_config = Some(config.clone());
-                self.job_time_limit.store(micros(config.get_max_poll_interval()), Ordering::Relaxed);
+                self.job_timeout.store(micros(config.get_max_poll_interval()), Ordering::Relaxed);
             }
-            let number = self.shared.next_number();
+            let number = self.context.next_member_number();
             let client_id = config.get_client_id().to_owned();
             members.by_number.insert(number, MemberInfo { client_id, topics: Vec::new(), kind });
-            (number, begun)
+            (number, rule_changes)
         };
-        wakeups.rule_changes.extend(begun);
+        wakeups.rule_changes.extend(rule_changes);
         wakeups.joined.push(Arc::clone(self));
         Ok(number)
     }
@@ -219,97 +221,106 @@ impl ShareGroup {
     /// member has set others.
     pub(super) fn configure_queue(&self, number: u32) -> Result<()> {
         let mut members = self.members.lock();
-        let mut begun = Vec::new();
+        let mut rule_changes = Vec::new();
         if !members.has_local() {
             let config = members.queue_config.get_or_insert_with(|| ShareConsumerConfig::new().group_id(&*self.name));
-            let rules = Rules::new(config);
-            begun = self.adopt(&members, rules)?;
+            let rules = GroupRules::new(config);
+            rule_changes = self.apply_rules(&members, rules)?;
             members.local_rules = self.rules();
         }
         if let Some(member) = members.by_number.get_mut(&number) {
             member.kind = MemberKind::Queue;
         }
         drop(members);
-        write_begun(&begun);
+        write_rule_changes(&rule_changes);
         Ok(())
     }
 
     /// Returns the queue's settings while one of its handles is open.
     pub(super) fn queue_config(&self) -> Option<ShareConsumerConfig> {
         let members = self.members.lock();
-        members.queue_config.clone().filter(|_| members.has(MemberKind::Queue))
+        members.queue_config.clone().filter(|_| members.has_member_of_kind(MemberKind::Queue))
     }
 
     /// Returns the job timeout in the queue's settings.
-    pub(crate) fn job_time_limit(&self) -> Duration {
-        Duration::from_micros(self.job_time_limit.load(Ordering::Relaxed))
+    pub(crate) fn job_timeout(&self) -> Duration {
+        Duration::from_micros(self.job_timeout.load(Ordering::Relaxed))
     }
 
     /// Prevents changes to the group's settings until the guard is dropped. A thread may hold several guards.
-    pub(super) fn keep_rules(&self) -> impl Sized + '_ {
-        self.adopting.read_recursive()
+    pub(super) fn read_lock_rules(&self) -> impl Sized + '_ {
+        self.rules_lock.read_recursive()
     }
 
     /// Applies new settings to the group, and returns the state changes that the caller must write. Acquisition is
     /// blocked meanwhile, because an available record may become blocked by its key or become a suspected poison
     /// record.
-    fn adopt(&self, members: &Members, rules: Rules) -> Result<Vec<Begun>> {
-        if !members.by_number.is_empty() && self.rules().is_some_and(|former| former.settings == rules.settings) {
+    fn apply_rules(&self, members: &GroupMembers, rules: GroupRules) -> Result<Vec<RuleChanges>> {
+        if !members.by_number.is_empty() && self.rules().is_some_and(|current| current.settings == rules.settings) {
             return Ok(Vec::new());
         }
-        let (_adopting, shares, rules) = (self.adopting.write(), self.shares(), Arc::new(rules));
-        shares.iter().try_for_each(|share| share.look_at_keys(&rules))?;
+        let (_adopting, share_partitions, rules) = (self.rules_lock.write(), self.share_partitions(), Arc::new(rules));
+        share_partitions.iter().try_for_each(|ensure_share_partitions| ensure_share_partitions.load_keys(&rules))?;
         self.rules.store(Some(Arc::clone(&rules)));
-        Ok(shares.into_iter().filter_map(|share| Some((share.begin(&rules)?, share))).collect())
+        Ok(share_partitions
+            .into_iter()
+            .filter_map(|ensure_share_partitions| {
+                Some((ensure_share_partitions.apply_rules(&rules)?, ensure_share_partitions))
+            })
+            .collect())
     }
 
     /// Blocks joins until the guard is dropped. Fails with `NonEmptyGroup` if the group has members.
-    pub(super) fn keep_empty(self: &Arc<Self>) -> Result<Empty> {
+    pub(super) fn block_joins(self: &Arc<Self>) -> Result<EmptyGroupGuard> {
         let mut members = self.members.lock();
         if !members.by_number.is_empty() {
             return Err(Error::new(ErrorKind::NonEmptyGroup { group: self.name.to_string() }));
         }
-        members.check_not_kept_empty(&self.name)?;
-        members.is_kept_empty = true;
-        Ok(Empty { group: Arc::clone(self), is_deleted: false })
+        members.check_joinable(&self.name)?;
+        members.is_join_blocked = true;
+        Ok(EmptyGroupGuard { group: Arc::clone(self), is_deleted: false })
     }
 
     pub(super) fn leave(&self, number: u32) {
         self.members.lock().by_number.remove(&number);
     }
 
-    pub(super) fn rules(&self) -> Option<Arc<Rules>> {
+    pub(super) fn rules(&self) -> Option<Arc<GroupRules>> {
         self.rules.load_full()
     }
 
-    pub(super) fn hash(&self, key: &[u8]) -> u64 {
+    pub(super) fn hash_key(&self, key: &[u8]) -> u64 {
         self.hasher.hash_one(key)
     }
 
-    pub(super) fn shares(&self) -> Vec<Arc<SharePartition>> {
+    pub(super) fn share_partitions(&self) -> Vec<Arc<SharePartition>> {
         self.partitions.read().values().cloned().collect()
     }
 
     /// Returns all share-partitions, after waiting for those that another thread is adding.
-    pub(super) fn settled_shares(&self) -> Vec<Arc<SharePartition>> {
-        let _adding = self.adding.lock();
-        self.shares()
+    pub(super) fn share_partitions_after_adds(&self) -> Vec<Arc<SharePartition>> {
+        let _adding = self.add_lock.lock();
+        self.share_partitions()
     }
 
     pub(super) fn find(&self, partition: &Partition) -> Option<Arc<SharePartition>> {
         self.partitions.read().get(&(partition.topic_id(), partition.name().partition())).cloned()
     }
 
-    pub(super) fn insert(&self, share: Arc<SharePartition>) {
-        let key = (share.partition.topic_id(), share.partition.name().partition());
-        self.partitions.write().insert(key, share);
+    pub(super) fn insert(&self, ensure_share_partitions: Arc<SharePartition>) {
+        let key = (ensure_share_partitions.partition.topic_id(), ensure_share_partitions.partition.name().partition());
+        self.partitions.write().insert(key, ensure_share_partitions);
     }
 
     /// Removes and returns the share-partitions that match the predicate.
-    pub(super) fn remove(&self, goes: impl Fn(&SharePartition) -> bool) -> Vec<Arc<SharePartition>> {
+    pub(super) fn remove_matching(&self, predicate: impl Fn(&SharePartition) -> bool) -> Vec<Arc<SharePartition>> {
         let mut partitions = self.partitions.write();
-        let gone: Vec<_> = partitions.iter().filter(|(_, share)| goes(share)).map(|(key, _)| *key).collect();
-        gone.iter().filter_map(|key| partitions.remove(key)).collect()
+        let matching: Vec<_> = partitions
+            .iter()
+            .filter(|(_, ensure_share_partitions)| predicate(ensure_share_partitions))
+            .map(|(key, _)| *key)
+            .collect();
+        matching.iter().filter_map(|key| partitions.remove(key)).collect()
     }
 
     /// Returns the group's share-partitions for `topic`, and creates the missing ones. Their start offsets are durable
@@ -318,52 +329,67 @@ impl ShareGroup {
     /// A new share-partition starts where `share.auto.offset.reset` says. It starts at the first record instead if the
     /// partition was created after `since` (a version of the broker's topic list), or was added to a topic that the
     /// group already consumes.
-    pub(super) fn share(self: &Arc<Self>, topic: &Topic, since: u64) -> Result<Vec<Arc<SharePartition>>> {
+    pub(super) fn ensure_share_partitions(
+        self: &Arc<Self>,
+        topic: &Topic,
+        since: u64,
+    ) -> Result<Vec<Arc<SharePartition>>> {
         let partitions = topic.partitions();
-        let mut shares: Vec<_> = partitions.iter().filter_map(|partition| self.find(partition)).collect();
-        if shares.len() < partitions.len() {
-            shares = self.add(partitions, since)?;
+        let mut share_partitions: Vec<_> = partitions.iter().filter_map(|partition| self.find(partition)).collect();
+        if share_partitions.len() < partitions.len() {
+            share_partitions = self.add_share_partitions(partitions, since)?;
         }
-        let fresh: Vec<_> = shares.iter().filter(|share| !share.is_begun()).collect();
+        let fresh: Vec<_> = share_partitions
+            .iter()
+            .filter(|ensure_share_partitions| !ensure_share_partitions.is_initialized())
+            .collect();
         if !fresh.is_empty() {
-            fresh.iter().try_for_each(|share| share.sync_beginning())?;
+            fresh.iter().try_for_each(|ensure_share_partitions| ensure_share_partitions.sync_initial_state())?;
             self.record_topics()?;
-            for share in &fresh {
-                share.note_begun();
+            for ensure_share_partitions in &fresh {
+                ensure_share_partitions.mark_initialized();
             }
         }
-        Ok(shares)
+        Ok(share_partitions)
     }
 
     /// Returns the share-partitions for `partitions`, and creates the missing ones without syncing their state.
-    pub(super) fn add(self: &Arc<Self>, partitions: &[Arc<Partition>], since: u64) -> Result<Vec<Arc<SharePartition>>> {
-        let _adding = self.adding.lock();
-        let begins = self.rules().map_or(AutoOffsetReset::Earliest, |rules| rules.begins);
+    pub(super) fn add_share_partitions(
+        self: &Arc<Self>,
+        partitions: &[Arc<Partition>],
+        since: u64,
+    ) -> Result<Vec<Arc<SharePartition>>> {
+        let _adding = self.add_lock.lock();
+        let reset_policy = self.rules().map_or(AutoOffsetReset::Earliest, |rules| rules.auto_offset_reset);
         // Share-partitions left over from a failed subscription do not count.
-        let has_some = partitions.iter().any(|partition| self.find(partition).is_some_and(|share| share.is_begun()));
-        let mut shares = Vec::new();
+        let consumes_topic = partitions.iter().any(|partition| {
+            self.find(partition).is_some_and(|ensure_share_partitions| ensure_share_partitions.is_initialized())
+        });
+        let mut share_partitions = Vec::new();
         for partition in partitions {
-            if let Some(share) = self.find(partition) {
-                shares.push(share);
+            if let Some(ensure_share_partitions) = self.find(partition) {
+                share_partitions.push(ensure_share_partitions);
                 continue;
             }
-            let is_new = has_some || since < partition.came_with();
-            let begins = if is_new { AutoOffsetReset::Earliest } else { begins };
-            let start = first_offset(partition, begins, self.shared.clock.now())?;
-            let key = self.key_of(partition);
-            let (log, place) = (self.shared.log.partition(&key)?, self.shared.log.first_place(&key));
-            let mut writer = StateWriter::new(key, log, place);
-            writer.snapshot(SnapshotContent::starting_at(start), false, self.shared.clock.now())?;
-            let share = SharePartition::new(self, Arc::clone(partition), writer, InFlight::new(start));
+            let is_new = consumes_topic || since < partition.created_in_version();
+            let reset_policy = if is_new { AutoOffsetReset::Earliest } else { reset_policy };
+            let start = initial_start_offset(partition, reset_policy, self.context.clock.now())?;
+            let key = self.state_key(partition);
+            let (log, progress) =
+                (self.context.state_log.partition(&key)?, self.context.state_log.initial_progress(&key));
+            let mut writer = StateWriter::new(key, log, progress);
+            writer.snapshot(SnapshotContent::starting_at(start), false, self.context.clock.now())?;
+            let ensure_share_partitions =
+                SharePartition::new(self, Arc::clone(partition), writer, InFlight::new(start));
             let log = partition.log()?;
-            self.insert(Arc::clone(&share));
-            log.note_share_begins(start); // after the insert, so that retention cannot miss this group
-            shares.push(share);
+            self.insert(Arc::clone(&ensure_share_partitions));
+            log.on_share_group_start(start); // after the insert, so that retention cannot miss this group
+            share_partitions.push(ensure_share_partitions);
         }
-        Ok(shares)
+        Ok(share_partitions)
     }
 
-    pub(super) fn key_of(&self, partition: &Partition) -> StateKey {
+    pub(super) fn state_key(&self, partition: &Partition) -> StateKey {
         let (group, topic_id) = (self.name.to_string(), partition.topic_id());
         StateKey { group, topic_id, partition: partition.name().partition() }
     }
@@ -371,8 +397,9 @@ impl ShareGroup {
     /// Records in `__consumer_offsets` which partitions the group has state for.
     pub(super) fn record_topics(&self) -> Result<()> {
         let mut topics: Vec<SharedTopic> = Vec::new();
-        for share in self.shares() {
-            let (topic_id, name) = (share.partition.topic_id(), share.partition.name());
+        for ensure_share_partitions in self.share_partitions() {
+            let (topic_id, name) =
+                (ensure_share_partitions.partition.topic_id(), ensure_share_partitions.partition.name());
             match topics.last_mut().filter(|last| last.topic_id == topic_id) {
                 Some(last) => last.partitions.push(name.partition()),
                 None => topics.push(SharedTopic {
@@ -382,23 +409,23 @@ impl ShareGroup {
                 }),
             }
         }
-        self.shared.log.add_lost_topics(&self.name, &mut topics);
-        self.shared.coordinator.record_shared_topics(&self.name, topics)
+        self.context.state_log.add_lost_topics(&self.name, &mut topics);
+        self.context.coordinator.record_shared_topics(&self.name, topics)
     }
 
     /// Returns whether a suspected poison record is currently acquired.
-    pub(super) fn has_suspect(&self) -> bool {
-        self.has_suspect.load(Ordering::Acquire)
+    pub(super) fn has_poison_suspect(&self) -> bool {
+        self.has_poison_suspect.load(Ordering::Acquire)
     }
 
     /// Reserves the group's single slot for a suspected poison record. Returns false if the slot is taken.
-    pub(super) fn claim_suspect(&self) -> bool {
-        !self.has_suspect.swap(true, Ordering::AcqRel)
+    pub(super) fn try_claim_poison_slot(&self) -> bool {
+        !self.has_poison_suspect.swap(true, Ordering::AcqRel)
     }
 
-    pub(super) fn release_suspect(&self) {
-        self.shared.isolation.leave(self);
-        self.has_suspect.store(false, Ordering::Release);
+    pub(super) fn release_poison_slot(&self) {
+        self.context.isolation.leave(self);
+        self.has_poison_suspect.store(false, Ordering::Release);
     }
 
     /// Returns the waiters that are woken when records become available.
@@ -407,15 +434,15 @@ impl ShareGroup {
     }
 
     /// Returns a counter that increases whenever records become available.
-    pub(super) fn freed(&self) -> i64 {
-        self.freed.load(Ordering::Acquire)
+    pub(super) fn availability_version(&self) -> i64 {
+        self.availability_version.load(Ordering::Acquire)
     }
 
     /// Wakes the members that wait for available records. The caller must not hold a lock, because this runs wakers.
-    pub(super) fn tell_free(&self) {
+    pub(super) fn notify_available(&self) {
         self.wake_members();
-        if self.shared.isolation.take_wake_request()
-            && let Some(groups) = self.shared.log.owner()
+        if self.context.isolation.take_wake_request()
+            && let Some(groups) = self.context.state_log.owner()
         {
             for group in groups.all() {
                 group.wake_members();
@@ -424,32 +451,32 @@ impl ShareGroup {
     }
 
     fn wake_members(&self) {
-        let freed = self.freed.fetch_add(1, Ordering::AcqRel) + 1;
-        self.waiters.wake(freed);
+        let availability_version = self.availability_version.fetch_add(1, Ordering::AcqRel) + 1;
+        self.waiters.wake(availability_version);
     }
 }
 
 #[cfg(feature = "server")]
 impl ShareGroup {
     /// Applies `rules` to the group if all of its members are remote.
-    pub(super) fn follow(&self, rules: Rules, wakeups: &mut DeferredWakeups) -> Result<()> {
+    pub(super) fn apply_remote_rules(&self, rules: GroupRules, wakeups: &mut DeferredWakeups) -> Result<()> {
         let members = self.members.lock();
         if members.by_number.is_empty() || members.has_local() {
             return Ok(());
         }
-        wakeups.rule_changes.extend(self.adopt(&members, rules)?);
+        wakeups.rule_changes.extend(self.apply_rules(&members, rules)?);
         Ok(())
     }
 
     /// Returns the most recent settings of local members, and whether the group currently has a local member.
-    pub(super) fn local_rules(&self) -> (Option<Arc<Rules>>, bool) {
+    pub(super) fn local_rules(&self) -> (Option<Arc<GroupRules>>, bool) {
         let members = self.members.lock();
         (members.local_rules.clone(), members.has_local())
     }
 }
 
 /// The unwritten state changes that new settings have caused in a share-partition.
-type Begun = (Arc<Round>, Arc<SharePartition>);
+type RuleChanges = (Arc<WriteRound>, Arc<SharePartition>);
 
 /// The last steps of a join or a change of settings, which wake the members of a group. They run when this is dropped.
 ///
@@ -457,30 +484,34 @@ type Begun = (Arc<Round>, Arc<SharePartition>);
 /// before it takes the lock, so that the lock is released first.
 #[derive(Debug, Default)]
 pub(super) struct DeferredWakeups {
-    rule_changes: Vec<Begun>,
+    rule_changes: Vec<RuleChanges>,
     /// The groups that a member has joined. Their limits may have been raised, so their other members must be woken.
     joined: Vec<Arc<ShareGroup>>,
 }
 
 impl Drop for DeferredWakeups {
     fn drop(&mut self) {
-        write_begun(&self.rule_changes);
+        write_rule_changes(&self.rule_changes);
         for group in &self.joined {
-            group.tell_free();
+            group.notify_available();
         }
     }
 }
 
 /// Writes the state changes that new settings have caused. The timer retries writes that fail.
-fn write_begun(begun: &[Begun]) {
-    for (round, share) in begun {
+fn write_rule_changes(rule_changes: &[RuleChanges]) {
+    for (round, share) in rule_changes {
         let _ = share.write(round);
     }
 }
 
 /// Returns the offset at which a new share-partition starts under the given reset policy.
-pub(super) fn first_offset(partition: &Partition, begins: AutoOffsetReset, now: Timestamp) -> Result<Offset> {
-    match begins {
+pub(super) fn initial_start_offset(
+    partition: &Partition,
+    reset_policy: AutoOffsetReset,
+    now: Timestamp,
+) -> Result<Offset> {
+    match reset_policy {
         AutoOffsetReset::Earliest | AutoOffsetReset::None => partition.log_start(),
         AutoOffsetReset::Latest => partition.high_watermark(),
         AutoOffsetReset::ByDuration(age) => {

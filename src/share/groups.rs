@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use super::description::{ShareGroupDescription, ShareRecordDescription, describe, describe_records};
-use super::group::{DeferredWakeups, Empty, MemberKind, ShareGroup, Shared};
-use super::isolation::Isolation;
+use super::group::{DeferredWakeups, EmptyGroupGuard, MemberKind, ShareContext, ShareGroup};
+use super::isolation::PoisonIsolation;
 use super::member::ShareMember;
 use super::partition::SharePartition;
-use super::retention::Space;
+use super::retention::ShareRetention;
 use super::settings::stored::StoredSettings;
-use super::state::log::{SnapshotContent, StateLog, StateWriter, Stored};
+use super::state::log::{SnapshotContent, StateLog, StateWriter, StoredState};
 use super::state::record::StateKey;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{Coordinator, GroupState};
+use crate::group::{GroupCoordinator, GroupState};
 use crate::sync::{Arc, Mutex};
 use crate::topic::{Partition, Topics, check_topic_name};
 use crate::types::{Offset, TopicPartition};
@@ -23,8 +23,8 @@ use crate::wait::Timer;
 /// The registry of share groups. Persistent changes are appended to the state log before they are applied in memory.
 #[derive(Debug)]
 pub(crate) struct ShareGroups {
-    pub(super) shared: Arc<Shared>,
-    pub(super) space: Space,
+    pub(super) context: Arc<ShareContext>,
+    pub(super) retention: ShareRetention,
     groups: Mutex<BTreeMap<String, Arc<ShareGroup>>>,
 }
 
@@ -40,7 +40,7 @@ impl ShareGroups {
     /// Fails if the state cannot be read or truncated. The broker must not accept appends in that case.
     pub(crate) fn open(
         topics: &Arc<Topics>,
-        coordinator: &Arc<Coordinator>,
+        coordinator: &Arc<GroupCoordinator>,
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
         settings: &BrokerConfig,
@@ -48,23 +48,23 @@ impl ShareGroups {
     ) -> Result<(Arc<Self>, usize)> {
         let mut log = StateLog::new(topics, settings);
         let states = log.replay()?;
-        let shared = Arc::new(Shared {
+        let context = Arc::new(ShareContext {
             topics: Arc::clone(topics),
             coordinator: Arc::clone(coordinator),
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
-            log,
-            opened: clock.instant(),
-            last_number: Mutex::default(),
+            state_log: log,
+            opened_at: clock.instant(),
+            last_member_number: Mutex::default(),
             settings: StoredSettings::default(),
-            isolation: Isolation::default(),
+            isolation: PoisonIsolation::default(),
         });
-        let has_unknown = !topics.are_all_readable();
-        let groups = Arc::new(ShareGroups { shared, space: Space::default(), groups: Mutex::default() });
-        groups.shared.log.set_owner(&groups);
+        let has_unreadable_topics = !topics.are_all_readable();
+        let groups = Arc::new(ShareGroups { context, retention: ShareRetention::default(), groups: Mutex::default() });
+        groups.context.state_log.set_owner(&groups);
         let by_id: BTreeMap<_, _> = topics.all().into_iter().map(|topic| (topic.id(), topic)).collect();
-        let may_exist = |topic_id: &_| has_unknown || by_id.contains_key(topic_id);
-        groups.shared.log.find_lost(coordinator, may_exist);
+        let may_exist = |topic_id: &_| has_unreadable_topics || by_id.contains_key(topic_id);
+        groups.context.state_log.find_lost(coordinator, may_exist);
         let (mut clamped, mut written) = (0, Vec::new());
         for (key, stored) in states {
             let partition = by_id.get(&key.topic_id).and_then(|topic| topic.partition(key.partition).ok());
@@ -74,17 +74,18 @@ impl ShareGroups {
                     let is_clamped = groups.load(key, stored, partition, may_have_lost, &mut written)?;
                     clamped += usize::from(is_clamped);
                 }
-                None if has_unknown => groups.shared.log.keep_orphan(key, stored),
+                None if has_unreadable_topics => groups.context.state_log.keep_orphan(key, stored),
                 None => {
                     // The topic was deleted. If the tombstone cannot be written now, the next open writes it.
-                    let log = groups.shared.log.partition(&key);
-                    let _ = log.and_then(|log| StateWriter::new(key, log, stored.place).forget(clock.now()));
+                    let log = groups.context.state_log.partition(&key);
+                    let _ =
+                        log.and_then(|log| StateWriter::new(key, log, stored.progress).write_tombstone(clock.now()));
                 }
             }
         }
         written.iter().try_for_each(|(log, end): &(Arc<Partition>, Offset)| log.sync_to(*end))?;
-        groups.shared.log.correct_settings();
-        groups.excuse_shared_crash();
+        groups.context.state_log.apply_topic_config();
+        groups.exempt_multi_group_crash();
         Ok((groups, clamped))
     }
 
@@ -92,16 +93,16 @@ impl ShareGroups {
     fn load(
         &self,
         key: StateKey,
-        stored: Stored,
+        stored: StoredState,
         partition: &Arc<Partition>,
         may_have_lost: bool,
         written: &mut Vec<(Arc<Partition>, Offset)>,
     ) -> Result<bool> {
-        let group = self.find_or_make(&key.group);
-        let now = self.shared.read_clocks();
+        let group = self.get_or_create(&key.group);
+        let now = self.context.read_clocks();
         let mut in_flight = stored.in_flight(partition, Offset::MAX, now);
-        let log = self.shared.log.partition(&key)?;
-        let mut writer = StateWriter::new(key, log, stored.place);
+        let log = self.context.state_log.partition(&key)?;
+        let mut writer = StateWriter::new(key, log, stored.progress);
         let lost_from = partition.log_end().ok().filter(|end| may_have_lost && *end < in_flight.end());
         if let Some(end) = lost_from {
             in_flight = stored.in_flight(partition, end, now);
@@ -109,14 +110,14 @@ impl ShareGroups {
             written.push((Arc::clone(&writer.log), end));
         }
         let share = SharePartition::new(&group, Arc::clone(partition), writer, in_flight);
-        share.note_begun();
+        share.mark_initialized();
         group.insert(share);
         Ok(lost_from.is_some())
     }
 
-    fn find_or_make(&self, name: &str) -> Arc<ShareGroup> {
+    fn get_or_create(&self, name: &str) -> Arc<ShareGroup> {
         let mut groups = self.groups.lock();
-        let group = groups.entry(name.to_owned()).or_insert_with(|| ShareGroup::new(name, &self.shared));
+        let group = groups.entry(name.to_owned()).or_insert_with(|| ShareGroup::new(name, &self.context));
         Arc::clone(group)
     }
 
@@ -146,11 +147,11 @@ impl ShareGroups {
     ) -> Result<Arc<ShareMember>> {
         check_dead_letter_topic(config)?;
         loop {
-            self.shared.coordinator.begin_share_group(config.get_group_id())?;
-            let group = self.find_or_make(config.get_group_id());
+            self.context.coordinator.register_share_group(config.get_group_id())?;
+            let group = self.get_or_create(config.get_group_id());
             let number = group.join(config, kind, wakeups)?;
             let member = ShareMember::new(group, number, kind, config.get_share_topic_order());
-            if self.shared.coordinator.is_share_group(config.get_group_id()) {
+            if self.context.coordinator.is_share_group(config.get_group_id()) {
                 return Ok(Arc::new(member)); // otherwise the group was deleted meanwhile
             }
         }
@@ -163,8 +164,8 @@ impl ShareGroups {
     }
 
     pub(crate) fn describe(&self, name: &str) -> Result<ShareGroupDescription> {
-        let group = self.known(name)?;
-        for lost in self.lost_partitions(name).iter().filter_map(|lost| self.shared.topics.partition(lost).ok()) {
+        let group = self.existing_group(name)?;
+        for lost in self.lost_partitions(name).iter().filter_map(|lost| self.context.topics.partition(lost).ok()) {
             self.check_state(name, &lost)?;
         }
         Ok(describe(&group, self.state(name)))
@@ -172,8 +173,8 @@ impl ShareGroups {
 
     /// Returns the number of unfinished jobs in the topic of a queue. The time depends only on the number of partitions.
     pub(crate) fn queue_backlog(&self, name: &str) -> Result<u64> {
-        let group = self.known(name)?;
-        let topic = match self.shared.topics.get(name) {
+        let group = self.existing_group(name)?;
+        let topic = match self.context.topics.get(name) {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(0),
             topic => topic?,
         };
@@ -195,44 +196,48 @@ impl ShareGroups {
     }
 
     /// Describes the unfinished records below the share-partition end offset.
-    pub(crate) fn records(&self, name: &str, partition: &TopicPartition) -> Result<Vec<ShareRecordDescription>> {
-        let group = self.known(name)?;
-        let partition = self.shared.topics.partition(partition)?;
+    pub(crate) fn describe_unfinished_records(
+        &self,
+        name: &str,
+        partition: &TopicPartition,
+    ) -> Result<Vec<ShareRecordDescription>> {
+        let group = self.existing_group(name)?;
+        let partition = self.context.topics.partition(partition)?;
         self.check_state(name, &partition)?;
         let share = group.find(&partition);
         share.map_or(Ok(Vec::new()), |share| describe_records(&share))
     }
 
-    pub(crate) fn known(&self, name: &str) -> Result<Arc<ShareGroup>> {
-        if !self.shared.coordinator.is_share_group(name) {
+    pub(crate) fn existing_group(&self, name: &str) -> Result<Arc<ShareGroup>> {
+        if !self.context.coordinator.is_share_group(name) {
             return Err(Error::new(ErrorKind::GroupIdNotFound { group: name.to_owned() }));
         }
-        Ok(self.find_or_make(name))
+        Ok(self.get_or_create(name))
     }
 
     /// Checks that a group exists and has no members, and blocks joins until the guard is dropped.
-    fn empty(&self, name: &str) -> Result<Empty> {
-        self.known(name)?.keep_empty()
+    fn lock_empty_group(&self, name: &str) -> Result<EmptyGroupGuard> {
+        self.existing_group(name)?.block_joins()
     }
 
     /// Resets the start offsets of an empty group and discards its in-flight state. The reset is durable on return.
     pub(crate) fn reset(&self, name: &str, offsets: &[(TopicPartition, Offset)]) -> Result<()> {
-        let empty = self.empty(name)?;
-        let (group, mut written) = (&empty.group, Vec::new());
+        let lock_empty_group = self.lock_empty_group(name)?;
+        let (group, mut written) = (&lock_empty_group.group, Vec::new());
         for (partition, offset) in offsets {
-            let partition = self.shared.topics.partition(partition)?;
+            let partition = self.context.topics.partition(partition)?;
             if group.find(&partition).is_none() {
-                let key = group.key_of(&partition);
-                self.shared.log.forgive(&key); // in case its state was corrupt
-                group.add(&[Arc::clone(&partition)], 0)?;
-                self.shared.log.forget_lost(|lost, _| *lost == key);
+                let key = group.state_key(&partition);
+                self.context.state_log.allow_overwrite(&key); // in case its state was corrupt
+                group.add_share_partitions(&[Arc::clone(&partition)], 0)?;
+                self.context.state_log.clear_lost(|lost, _| *lost == key);
             }
             if let Some(share) = group.find(&partition) {
-                let mut writer = share.writing.lock();
-                let end = writer.snapshot(SnapshotContent::starting_at(*offset), true, self.shared.clock.now())?;
+                let mut writer = share.writer.lock();
+                let end = writer.snapshot(SnapshotContent::starting_at(*offset), true, self.context.clock.now())?;
                 written.push((Arc::clone(&writer.log), end));
-                share.begin_anew(*offset)?;
-                share.partition.log()?.note_share_begins(*offset);
+                share.reset_to(*offset)?;
+                share.partition.log()?.on_share_group_start(*offset);
             }
         }
         written.iter().try_for_each(|(log, end)| log.sync_to(*end))?;
@@ -244,7 +249,7 @@ impl ShareGroups {
     /// # Errors
     ///
     /// The same as [`check_state`](ShareGroups::check_state).
-    pub(crate) fn start(&self, name: &str, partition: &Partition) -> Result<Option<Offset>> {
+    pub(crate) fn start_offset(&self, name: &str, partition: &Partition) -> Result<Option<Offset>> {
         self.check_state(name, partition)?;
         let share = self.find(name).and_then(|group| group.find(partition));
         Ok(share.map(|share| share.state.lock().in_flight.start()))
@@ -257,76 +262,80 @@ impl ShareGroups {
     /// The corruption that has destroyed the state, until the group's offsets are reset or deleted.
     pub(crate) fn check_state(&self, name: &str, partition: &Partition) -> Result<()> {
         let (group, topic_id) = (name.to_owned(), partition.topic_id());
-        self.shared.log.check(&StateKey { group, topic_id, partition: partition.name().partition() })
+        self.context.state_log.check(&StateKey { group, topic_id, partition: partition.name().partition() })
     }
 
     /// Returns the group's start offset in each of its partitions, or 0 where its state is lost.
     #[cfg(feature = "kafka")]
-    pub(crate) fn starts(&self, name: &str) -> Vec<(TopicPartition, Offset)> {
+    pub(crate) fn start_offsets(&self, name: &str) -> Vec<(TopicPartition, Offset)> {
         let lost = self.lost_partitions(name).into_iter().map(|partition| (partition, 0));
-        let shares = self.find(name).map(|group| group.shares()).unwrap_or_default();
+        let shares = self.find(name).map(|group| group.share_partitions()).unwrap_or_default();
         lost.chain(shares.iter().map(|share| (share.name().clone(), share.state.lock().in_flight.start()))).collect()
     }
 
     /// Returns the partitions for which a group has lost its state.
     fn lost_partitions(&self, name: &str) -> Vec<TopicPartition> {
-        let lost = self.shared.log.lost().unwrap_or_default().into_iter().filter(|(key, _)| key.group == name);
+        let lost = self.context.state_log.lost().unwrap_or_default().into_iter().filter(|(key, _)| key.group == name);
         lost.map(|(key, topic)| TopicPartition::new(topic, key.partition)).collect()
     }
 
     /// Returns the corruption that was found in the state, with the partition of the state topic that has it.
-    pub(crate) fn damage(&self) -> Vec<(TopicPartition, Error)> {
-        self.shared.log.damage()
+    pub(crate) fn corruption(&self) -> Vec<(TopicPartition, Error)> {
+        self.context.state_log.corruption()
     }
 
     /// Returns the dead-letter topic of a group from its members' settings, or else from the stored settings.
     pub(crate) fn dead_letter_topic(&self, name: &str) -> Result<Option<String>> {
         match self.find(name).and_then(|group| group.rules()) {
-            Some(rules) => Ok(rules.dead_letters.clone()),
+            Some(rules) => Ok(rules.dead_letter_topic.clone()),
             None => self.stored_dead_letter_topic(name),
         }
     }
 
     /// Deletes an empty group's state for a topic. The deletion is durable on return.
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
-        let empty = self.empty(name)?;
-        if self.shared.log.forget_lost(|key, lost| key.group == name && lost == topic) {
-            empty.group.record_topics()?;
+        let lock_empty_group = self.lock_empty_group(name)?;
+        if self.context.state_log.clear_lost(|key, lost| key.group == name && lost == topic) {
+            lock_empty_group.group.record_topics()?;
         }
-        self.forget(&empty.group, |share| share.partition.name().topic() == topic)
+        self.delete_share_partitions(&lock_empty_group.group, |share| share.partition.name().topic() == topic)
     }
 
     /// Deletes an empty group. The deletion is durable on return.
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
-        let mut empty = self.empty(name)?;
-        self.forget(&empty.group, |_| true)?;
-        self.shared.coordinator.delete_share_group(name)?;
-        self.shared.log.forget_lost(|key, _| key.group == name);
+        let mut lock_empty_group = self.lock_empty_group(name)?;
+        self.delete_share_partitions(&lock_empty_group.group, |_| true)?;
+        self.context.coordinator.delete_share_group(name)?;
+        self.context.state_log.clear_lost(|key, _| key.group == name);
         self.groups.lock().remove(name);
-        empty.is_deleted = true;
+        lock_empty_group.is_deleted = true;
         Ok(())
     }
 
     /// Deletes every group's state for a deleted topic. The deletion is durable on return.
-    pub(crate) fn forget_topic(&self, topic: &str) -> Result<()> {
-        let is_gone =
+    pub(crate) fn remove_deleted_topic(&self, topic: &str) -> Result<()> {
+        let is_deleted =
             |share: &SharePartition| share.partition.name().topic() == topic && share.partition.check_exists().is_err();
-        self.all().iter().try_for_each(|group| self.forget(group, is_gone))
+        self.all().iter().try_for_each(|group| self.delete_share_partitions(group, is_deleted))
     }
 
-    fn forget(&self, group: &Arc<ShareGroup>, goes: impl Fn(&SharePartition) -> bool) -> Result<()> {
-        let gone = group.remove(goes);
-        if gone.is_empty() {
+    fn delete_share_partitions(
+        &self,
+        group: &Arc<ShareGroup>,
+        predicate: impl Fn(&SharePartition) -> bool,
+    ) -> Result<()> {
+        let removed = group.remove_matching(predicate);
+        if removed.is_empty() {
             return Ok(());
         }
         let mut written = Vec::new();
-        for share in &gone {
+        for share in &removed {
             let unknown = share.partition.check_exists().err();
-            share.finish(
+            share.terminate(
                 unknown.unwrap_or_else(|| Error::new(ErrorKind::GroupIdNotFound { group: group.name.to_string() })),
             );
-            let mut writer = share.writing.lock();
-            let end = writer.forget(self.shared.clock.now())?;
+            let mut writer = share.writer.lock();
+            let end = writer.write_tombstone(self.context.clock.now())?;
             written.push((Arc::clone(&writer.log), end));
         }
         written.iter().try_for_each(|(log, end)| log.sync_to(*end))?;
@@ -335,7 +344,7 @@ impl ShareGroups {
 
     /// Releases all acquired records when the broker closes. These deliveries do not count towards the delivery limit.
     pub(crate) fn close(&self) {
-        for share in self.all().iter().flat_map(|group| group.shares()) {
+        for share in self.all().iter().flat_map(|group| group.share_partitions()) {
             if let Err(error) = share.close() {
                 tracing::warn!(
                     "cannot release the acquired records of a share group on close; their deliveries count towards \
@@ -344,7 +353,7 @@ impl ShareGroups {
             }
         }
         for group in self.all() {
-            group.tell_free();
+            group.notify_available();
         }
     }
 }
@@ -353,7 +362,7 @@ impl Drop for ShareGroups {
     /// Breaks the reference cycle between each group and its share-partitions.
     fn drop(&mut self) {
         for group in self.all() {
-            group.remove(|_| true);
+            group.remove_matching(|_| true);
         }
     }
 }
@@ -385,7 +394,7 @@ mod tests {
         Broker::open_with(dir, BrokerConfig::new().share_coordinator_state_topic_num_partitions(1)).unwrap()
     }
 
-    fn take(queue: &Queue) -> Offset {
+    fn take_and_accept(queue: &Queue) -> Offset {
         let job = queue.take(Duration::from_secs(10)).unwrap().unwrap();
         let offset = job.offset();
         job.accept().wait().unwrap();
@@ -399,7 +408,7 @@ mod tests {
         for name in ["a", "b"] {
             let queue = broker.queue(name).unwrap();
             queue.push_all(["0", "1", "2"]).unwrap().wait().unwrap();
-            take(&queue);
+            take_and_accept(&queue);
         }
         // Append a state record with an unknown version.
         let state = broker.engine().topics.partition(&TopicPartition::new(SHARE_STATE_TOPIC, 0)).unwrap();
@@ -414,10 +423,10 @@ mod tests {
         assert!(error.to_string().contains("unknown version 7"), "{error}");
         let partition = [TopicPartition::new("a", 0)];
         broker.reset_share_group_offsets("a", &partition, OffsetReset::To(1)).unwrap();
-        assert_eq!(take(&broker.queue("a").unwrap()), 1);
+        assert_eq!(take_and_accept(&broker.queue("a").unwrap()), 1);
         broker.close().unwrap();
         let broker = open(dir.path());
-        assert_eq!(take(&broker.queue("a").unwrap()), 2, "state written after the corrupt record is loaded");
+        assert_eq!(take_and_accept(&broker.queue("a").unwrap()), 2, "state written after the corrupt record is loaded");
         assert!(broker.queue("b").is_err(), "the state of the other queue is still lost");
     }
 
@@ -427,16 +436,16 @@ mod tests {
         let broker = open(dir.path());
         let idle = broker.queue("idle").unwrap();
         idle.push_all(["0", "1"]).unwrap().wait().unwrap();
-        take(&idle);
+        take_and_accept(&idle);
         let queue = broker.queue("busy").unwrap();
         let state = broker.engine().topics.partition(&TopicPartition::new(SHARE_STATE_TOPIC, 0)).unwrap();
         queue.push("job").unwrap().wait().unwrap();
-        let is_over = AtomicBool::new(false);
+        let is_finished = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 // Use small fetches, so that segments are deleted between them.
                 let reader = ReadOnlyBroker::open_with(dir.path(), BrokerConfig::new().fetch_max_bytes(1024)).unwrap();
-                while !is_over.load(Ordering::Acquire) {
+                while !is_finished.load(Ordering::Acquire) {
                     let idle = reader.share_group("idle").unwrap();
                     assert_eq!((idle.partitions[0].start, idle.partitions[0].backlog), (1, Some(1)));
                 }
@@ -447,14 +456,14 @@ mod tests {
                 job.postpone(Duration::ZERO);
             }
             broker.engine().shares.prune();
-            is_over.store(true, Ordering::Release);
+            is_finished.store(true, Ordering::Release);
         });
         assert!(state.log_start().unwrap() > 0 && state.size().unwrap() < 2 << 20, "{}", state.size().unwrap());
         drop((idle, queue));
         broker.close().unwrap();
         let broker = open(dir.path());
-        assert_eq!(take(&broker.queue("idle").unwrap()), 1);
-        assert_eq!(take(&broker.queue("busy").unwrap()), 0);
+        assert_eq!(take_and_accept(&broker.queue("idle").unwrap()), 1);
+        assert_eq!(take_and_accept(&broker.queue("busy").unwrap()), 0);
     }
 
     /// Otherwise every pruning pass would write and sync a new snapshot.

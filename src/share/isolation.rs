@@ -13,7 +13,7 @@ use super::in_flight::Micros;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 
 /// The number of exempted crashes after which a record is delivered in isolation.
-pub(super) const EXCUSES_BEFORE_ISOLATION: i16 = 2;
+pub(super) const EXEMPTIONS_BEFORE_ISOLATION: i16 = 2;
 
 /// For the first isolated delivery of a record: the longest wait for other groups to finish their records, and the
 /// longest pause of those groups afterwards.
@@ -21,8 +21,8 @@ const FIRST_PAUSE: Micros = 10_000_000;
 
 /// Coordinates the isolated delivery of suspected poison records. A broker runs one such delivery at a time.
 #[derive(Debug, Default)]
-pub(super) struct Isolation {
-    pause: Mutex<Option<Pause>>,
+pub(super) struct PoisonIsolation {
+    pause: Mutex<Option<IsolationPause>>,
     /// Whether `pause` may be in effect. Written under its lock, and read under a partition's state lock before each
     /// acquisition. The pausing group sets it before it locks those states, so either it sees the acquisition or the
     /// acquirer sees the flag.
@@ -32,16 +32,16 @@ pub(super) struct Isolation {
 }
 
 #[derive(Debug)]
-struct Pause {
+struct IsolationPause {
     owner: Arc<str>,
     until: Micros,
     /// False while the pausing group waits for other groups to finish their acquired records.
     is_delivered: bool,
 }
 
-impl Isolation {
+impl PoisonIsolation {
     /// Returns whether `group` must not acquire records now.
-    pub(super) fn pauses(&self, group: &ShareGroup, now: impl FnOnce() -> Micros) -> bool {
+    pub(super) fn is_paused(&self, group: &ShareGroup, now: impl FnOnce() -> Micros) -> bool {
         if !self.is_active.load(Ordering::Acquire) {
             return false;
         }
@@ -55,11 +55,11 @@ impl Isolation {
     /// be delivered now, and when the pause ends.
     ///
     /// The caller must not hold a state lock.
-    pub(super) fn enter(&self, group: &ShareGroup, excuses: i16, now: Micros) -> (bool, Micros) {
-        let doublings = (excuses - EXCUSES_BEFORE_ISOLATION).clamp(0, 20);
+    pub(super) fn enter(&self, group: &ShareGroup, exemptions: i16, now: Micros) -> (bool, Micros) {
+        let doublings = (exemptions - EXEMPTIONS_BEFORE_ISOLATION).clamp(0, 20);
         let until = now.saturating_add(FIRST_PAUSE << doublings);
-        let start = |pause: &mut Option<Pause>, is_delivered| {
-            *pause = Some(Pause { owner: Arc::clone(&group.name), until, is_delivered });
+        let start = |pause: &mut Option<IsolationPause>, is_delivered| {
+            *pause = Some(IsolationPause { owner: Arc::clone(&group.name), until, is_delivered });
             self.is_active.store(true, Ordering::Release);
         };
         let deadline = {
@@ -73,7 +73,7 @@ impl Isolation {
                 }
             }
         };
-        if now < deadline && others_have_records(group) {
+        if now < deadline && other_groups_have_acquired_records(group) {
             return (false, deadline);
         }
         start(&mut self.pause.lock(), true);
@@ -107,24 +107,25 @@ impl Isolation {
     }
 }
 
-fn others_have_records(group: &ShareGroup) -> bool {
-    let groups = group.shared.log.owner().map(|groups| groups.all()).unwrap_or_default();
-    let mut shares = groups.iter().filter(|other| other.name != group.name).flat_map(|other| other.shares());
-    shares.any(|share| 0 < share.state.lock().in_flight.held_count())
+fn other_groups_have_acquired_records(group: &ShareGroup) -> bool {
+    let groups = group.context.state_log.owner().map(|groups| groups.all()).unwrap_or_default();
+    let mut shares = groups.iter().filter(|other| other.name != group.name).flat_map(|other| other.share_partitions());
+    shares.any(|share| 0 < share.state.lock().in_flight.acquired_count())
 }
 
 impl ShareGroups {
     /// Exempts the deliveries that the last crash interrupted from the delivery limit, if they belong to several
     /// groups. Called once, when the broker opens.
-    pub(super) fn excuse_shared_crash(&self) {
+    pub(super) fn exempt_multi_group_crash(&self) {
         let mut affected = self.all();
-        affected
-            .retain(|group| group.shares().iter().any(|share| share.state.lock().in_flight.has_new_interruptions()));
+        affected.retain(|group| {
+            group.share_partitions().iter().any(|share| share.state.lock().in_flight.has_new_interruptions())
+        });
         if affected.len() < 2 {
             return;
         }
-        for share in affected.iter().flat_map(|group| group.shares()) {
-            if let Err(error) = share.excuse_interruptions() {
+        for share in affected.iter().flat_map(|group| group.share_partitions()) {
+            if let Err(error) = share.exempt_interruptions() {
                 tracing::warn!("cannot record that a crash does not count against the jobs of a queue: {error}");
             }
         }

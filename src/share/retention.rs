@@ -10,12 +10,12 @@ use std::ops::Range;
 
 use uuid::Uuid;
 
-use super::group::Shared;
+use super::group::ShareContext;
 use super::groups::ShareGroups;
 use super::partition::SharePartition;
 use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
-use crate::log::{UnfinishedOffsets, Urgency};
+use crate::log::{ReclaimUrgency, UnfinishedOffsets};
 use crate::sync::{Arc, AtomicU64, AtomicUsize, Mutex, Ordering};
 use crate::topic::Partition;
 use crate::types::Offset;
@@ -28,12 +28,12 @@ const SUPERSEDED_BYTES_MAX: u64 = 128 << 10;
 
 /// A producer that reclaims space inspects at most this many unfinished ranges of a share-partition, because the
 /// partition's workers are blocked meanwhile.
-const SENDER_RANGES_MAX: usize = 10_000;
+const PRODUCER_RANGES_MAX: usize = 10_000;
 
 /// The locks and the progress of share group retention. `freeing` is locked before `pruning`, and both before any lock
 /// of a group.
 #[derive(Debug, Default)]
-pub(super) struct Space {
+pub(super) struct ShareRetention {
     /// Held while finished records are removed. Contains the total bytes appended to all logs when a producer last
     /// reclaimed space.
     freeing: Mutex<Option<u64>>,
@@ -46,7 +46,7 @@ pub(super) struct Space {
 }
 
 /// Keeps finished records from being freed until it is dropped.
-pub(crate) struct BackupHold<'a>(&'a Space);
+pub(crate) struct BackupHold<'a>(&'a ShareRetention);
 
 impl Drop for BackupHold<'_> {
     fn drop(&mut self) {
@@ -56,11 +56,11 @@ impl Drop for BackupHold<'_> {
     }
 }
 
-impl Shared {
+impl ShareContext {
     /// Prunes the state on a full disk, before it uses up the reserve. Called after each write of state, with no lock held.
     pub(super) fn after_write(&self) {
         if self.topics.reserve().is_disk_full()
-            && let Some(groups) = self.log.owner()
+            && let Some(groups) = self.state_log.owner()
         {
             groups.prune_for_worker();
         }
@@ -71,9 +71,9 @@ impl ShareGroups {
     /// Retains all records during a backup. The backup copies the share state first, so it needs the records that are
     /// finished while it runs.
     pub(crate) fn hold_for_backup(&self) -> BackupHold<'_> {
-        let _freeing = self.space.freeing.lock();
-        self.space.backups.fetch_add(1, Ordering::Relaxed);
-        BackupHold(&self.space)
+        let _freeing = self.retention.freeing.lock();
+        self.retention.backups.fetch_add(1, Ordering::Relaxed);
+        BackupHold(&self.retention)
     }
 
     /// Frees as much space as possible, for a producer that has found the disk full or hit `store.max.bytes`. The
@@ -84,67 +84,73 @@ impl ShareGroups {
     pub(crate) fn reclaim(&self) {
         let mut changed = Vec::new();
         {
-            let mut last = self.space.freeing.lock();
-            let appended = Some(self.shared.topics.usage().appended());
+            let mut last = self.retention.freeing.lock();
+            let appended = Some(self.context.topics.usage().appended());
             if std::mem::replace(&mut *last, appended) != appended {
                 // The producer reports the lack of space. Other errors recur at the next retention check.
-                let _ = self.free(Urgency::Full, SENDER_RANGES_MAX, &mut changed);
+                let _ = self.free_space(ReclaimUrgency::Full, PRODUCER_RANGES_MAX, &mut changed);
             }
         }
-        wake(&changed);
+        wake_all_waiters(&changed);
     }
 
     /// Deletes the finished records of all queues, and superseded state. Returns the bytes of records freed, and the
     /// first error.
-    pub(crate) fn free_finished(&self, urgency: Urgency) -> (u64, Result<()>) {
+    pub(crate) fn free_finished(&self, urgency: ReclaimUrgency) -> (u64, Result<()>) {
         let mut changed = Vec::new();
         let outcome = {
-            let _freeing = self.space.freeing.lock();
-            self.free(urgency, usize::MAX, &mut changed)
+            let _freeing = self.retention.freeing.lock();
+            self.free_space(urgency, usize::MAX, &mut changed)
         };
-        wake(&changed);
+        wake_all_waiters(&changed);
         outcome
     }
 
     /// Deletes superseded state. Failures are retried by the next call.
     pub(crate) fn prune(&self) {
-        let is_full = self.shared.topics.reserve().is_disk_full();
+        let is_full = self.context.topics.reserve().is_disk_full();
         let mut changed = Vec::new();
         {
-            let _pruning = self.space.pruning.lock();
-            self.prune_logs(if is_full { Urgency::Full } else { Urgency::Routine }, &mut changed);
+            let _pruning = self.retention.pruning.lock();
+            self.prune_logs(if is_full { ReclaimUrgency::Full } else { ReclaimUrgency::Routine }, &mut changed);
         }
-        wake(&changed);
+        wake_all_waiters(&changed);
     }
 
     /// Prunes the state if enough was appended since the last time. Other workers block here meanwhile, so that they
     /// cannot use up the space that pruning needs.
     fn prune_for_worker(&self) {
-        let (topics, space) = (&self.shared.topics, &self.space);
+        let (topics, space) = (&self.context.topics, &self.retention);
         let is_due = || space.pruned_at.load(Ordering::Relaxed) + PRUNE_CHECK_BYTES <= topics.usage().appended();
         let mut changed = Vec::new();
         if is_due() {
             let _pruning = space.pruning.lock();
             if is_due() {
-                self.prune_logs(Urgency::Full, &mut changed);
+                self.prune_logs(ReclaimUrgency::Full, &mut changed);
                 topics.reserve().refill();
                 space.pruned_at.store(topics.usage().appended(), Ordering::Relaxed);
             }
         }
-        wake(&changed);
+        wake_all_waiters(&changed);
     }
 
     /// Deletes finished records and superseded state. Adds the partitions whose waiters must be woken to `changed`.
-    fn free(&self, urgency: Urgency, ranges_max: usize, changed: &mut Vec<Arc<Partition>>) -> (u64, Result<()>) {
-        let topics = &self.shared.topics;
+    fn free_space(
+        &self,
+        urgency: ReclaimUrgency,
+        ranges_max: usize,
+        changed: &mut Vec<Arc<Partition>>,
+    ) -> (u64, Result<()>) {
+        let topics = &self.context.topics;
         // The rewind counters are read first, so that they reveal a group that is added or reset after the groups are
         // listed.
-        let queues = topics.queue_partitions().into_iter().filter(|_| self.space.backups.load(Ordering::Relaxed) == 0);
+        let queues =
+            topics.queue_partitions().into_iter().filter(|_| self.retention.backups.load(Ordering::Relaxed) == 0);
         let queues: Vec<_> = queues.filter_map(|queue| Some((queue.log().ok()?.share_rewinds(), queue))).collect();
-        let readers = self.readers();
+        let groups_by_topic = self.groups_by_topic();
         let (mut freed, mut outcome) = (0, Ok(()));
         for (rewinds, queue) in queues {
-            let ranges = readers.unfinished(&queue, ranges_max, changed);
+            let ranges = groups_by_topic.unfinished(&queue, ranges_max, changed);
             let everything = || std::iter::once(0..Offset::MAX).collect();
             let unfinished = UnfinishedOffsets::new(ranges.unwrap_or_else(everything), rewinds);
             match topics.free_finished(&queue, &unfinished, urgency) {
@@ -154,7 +160,7 @@ impl ShareGroups {
             changed.push(queue);
         }
         {
-            let _pruning = self.space.pruning.lock();
+            let _pruning = self.retention.pruning.lock();
             self.prune_logs(urgency, changed);
         }
         topics.shrink_workspace();
@@ -162,33 +168,34 @@ impl ShareGroups {
         (freed, outcome)
     }
 
-    fn readers(&self) -> Readers {
-        let mut readers = Readers::default();
+    fn groups_by_topic(&self) -> GroupsByTopic {
+        let mut groups_by_topic = GroupsByTopic::default();
         // Lost state is read first, because a reset adds the share partition before it stops counting as lost.
-        let Some(lost) = self.shared.log.lost() else { return readers };
+        let Some(lost) = self.context.state_log.lost() else { return groups_by_topic };
         for key in lost.into_keys() {
-            readers.groups.entry(key.topic_id).or_default().insert(key.group.into());
+            groups_by_topic.groups.entry(key.topic_id).or_default().insert(key.group.into());
         }
-        for share in self.all().iter().flat_map(|group| group.shares()) {
+        for share in self.all().iter().flat_map(|group| group.share_partitions()) {
             let (topic_id, number) = (share.partition.topic_id(), share.partition.name().partition());
-            readers.groups.entry(topic_id).or_default().insert(Arc::clone(&share.group.name));
-            readers.shares.entry((topic_id, number)).or_default().push(share);
+            groups_by_topic.groups.entry(topic_id).or_default().insert(Arc::clone(&share.group.name));
+            groups_by_topic.shares.entry((topic_id, number)).or_default().push(share);
         }
-        readers
+        groups_by_topic
     }
 
     /// Prunes the partitions of the state topic that are mostly superseded. The caller must hold `pruning`. A corrupt
     /// partition is skipped, or the loss of its state would no longer be detected.
-    fn prune_logs(&self, urgency: Urgency, changed: &mut Vec<Arc<Partition>>) {
-        let Ok(Some(topic)) = self.shared.log.existing_topic() else { return };
-        let is_usable = |log: &&Arc<Partition>| log.is_made() && self.shared.log.is_known(log.name().partition());
+    fn prune_logs(&self, urgency: ReclaimUrgency, changed: &mut Vec<Arc<Partition>>) {
+        let Ok(Some(topic)) = self.context.state_log.existing_topic() else { return };
+        let is_usable =
+            |log: &&Arc<Partition>| log.is_materialized() && self.context.state_log.is_intact(log.name().partition());
         let logs: Vec<_> = topic.partitions().iter().filter(is_usable).collect();
         let superseded_max = match urgency {
             // Whole segments are deleted, so a smaller limit would only write more snapshots.
-            Urgency::Routine => 2 * topic.config().get_segment_bytes(),
-            Urgency::Full => {
-                let of_store = self.shared.topics.usage().limit().map_or(u64::MAX, |limit| limit / 32);
-                (SUPERSEDED_BYTES_MAX.min(of_store) / logs.len().max(1) as u64).max(4 << 10)
+            ReclaimUrgency::Routine => 2 * topic.config().get_segment_bytes(),
+            ReclaimUrgency::Full => {
+                let store_share = self.context.topics.usage().limit().map_or(u64::MAX, |limit| limit / 32);
+                (SUPERSEDED_BYTES_MAX.min(store_share) / logs.len().max(1) as u64).max(4 << 10)
             }
         };
         let logs: Vec<_> = logs.into_iter().filter(|log| log.size().is_ok_and(|size| superseded_max < size)).collect();
@@ -199,8 +206,8 @@ impl ShareGroups {
         for log in logs {
             let number = log.name().partition();
             let shares = by_log.get(&number).into_iter().flatten();
-            let live =
-                shares.map(|share| live_bytes(share, urgency)).sum::<u64>() + self.shared.log.orphan_bytes(number);
+            let live = shares.map(|share| live_bytes(share, urgency)).sum::<u64>()
+                + self.context.state_log.orphan_bytes(number);
             if log.size().is_ok_and(|size| 2 * live + superseded_max < size) {
                 if let Err(error) = self.prune_log(log) {
                     tracing::warn!("cannot delete superseded share group state: {error}");
@@ -212,17 +219,17 @@ impl ShareGroups {
 
     /// Writes a snapshot of every state in a partition of the state topic, and deletes everything before the snapshots.
     fn prune_log(&self, partition: &Arc<Partition>) -> Result<()> {
-        let (log, now) = (partition.log()?, self.shared.clock.now());
+        let (log, now) = (partition.log()?, self.context.clock.now());
         // The share-partitions are listed after the roll, so that state which is added meanwhile is not deleted.
         let end = log.roll_now().unwrap_or_else(|_| log.log_end());
         for share in self.shares_by_log().remove(&partition.name().partition()).unwrap_or_default() {
-            let mut writer = share.writing.lock();
-            match share.usable().map(drop) {
+            let mut writer = share.writer.lock();
+            match share.lock_open_state().map(drop) {
                 Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
                 usable => _ = usable.and_then(|()| share.write_snapshot(&mut writer, false))?,
             }
         }
-        self.shared.log.rewrite_orphans(partition, now)?;
+        self.context.state_log.rewrite_orphans(partition, now)?;
         log.sync_to(log.log_end())?;
         log.delete_records(end, now).map(drop)
     }
@@ -230,8 +237,8 @@ impl ShareGroups {
     /// Returns the share partitions by the number of the partition that stores their state.
     fn shares_by_log(&self) -> BTreeMap<i32, Vec<Arc<SharePartition>>> {
         let mut by_log: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for share in self.all().iter().flat_map(|group| group.settled_shares()) {
-            let number = share.writing.lock().log.name().partition();
+        for share in self.all().iter().flat_map(|group| group.share_partitions_after_adds()) {
+            let number = share.writer.lock().log.name().partition();
             by_log.entry(number).or_default().push(share);
         }
         by_log
@@ -239,28 +246,28 @@ impl ShareGroups {
 }
 
 /// Estimates the size of a share partition's next snapshot.
-fn live_bytes(share: &SharePartition, urgency: Urgency) -> u64 {
+fn live_bytes(share: &SharePartition, urgency: ReclaimUrgency) -> u64 {
     /// The approximate size of a batch that holds a snapshot without ranges.
     const EMPTY_SNAPSHOT: u64 = 200;
-    let writer = share.writing.lock();
+    let writer = share.writer.lock();
     let state = share.state.lock();
     match urgency {
-        Urgency::Routine => writer.place.bytes(),
-        Urgency::Full if state.in_flight.start() == state.in_flight.end() => EMPTY_SNAPSHOT,
-        Urgency::Full => EMPTY_SNAPSHOT + writer.place.snapshot_bytes(),
+        ReclaimUrgency::Routine => writer.progress.live_bytes(),
+        ReclaimUrgency::Full if state.in_flight.start() == state.in_flight.end() => EMPTY_SNAPSHOT,
+        ReclaimUrgency::Full => EMPTY_SNAPSHOT + writer.progress.snapshot_bytes(),
     }
 }
 
 /// The share groups that read each topic.
 #[derive(Default)]
-struct Readers {
+struct GroupsByTopic {
     /// By topic id: the groups that have state for some partition of the topic, or have lost it.
     groups: HashMap<Uuid, BTreeSet<Arc<str>>>,
     /// By topic id and partition number.
     shares: HashMap<(Uuid, i32), Vec<Arc<SharePartition>>>,
 }
 
-impl Readers {
+impl GroupsByTopic {
     /// Returns the offsets that some group has not durably finished, or `None` if that is unknown.
     fn unfinished(
         &self,
@@ -281,7 +288,7 @@ impl Readers {
         for share in shares {
             let state_log = {
                 // The state in memory is the one in the log while no write is in progress.
-                let writer = share.writing.lock();
+                let writer = share.writer.lock();
                 let state = share.state.lock();
                 let (mut from, mut count) = (0, 0);
                 while let Some((first, last)) = state.in_flight.unfinished_from(from) {
@@ -308,7 +315,7 @@ fn keeps_dead_letters(config: &TopicConfig) -> bool {
     config.get_retention_bytes() == Some(0) && config.clone().errors_deadletterqueue_group_enable(true) == *config
 }
 
-fn wake(partitions: &[Arc<Partition>]) {
+fn wake_all_waiters(partitions: &[Arc<Partition>]) {
     for partition in partitions {
         partition.wake_all();
     }

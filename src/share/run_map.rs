@@ -5,31 +5,31 @@ use std::collections::BTreeMap;
 use crate::types::Offset;
 
 /// A value that applies to a run of consecutive offsets, and stores the run's last offset.
-pub(super) trait Span: Clone {
+pub(super) trait OffsetRun: Clone {
     /// Returns the last offset of the run, inclusive.
     fn last(&self) -> Offset;
 
-    fn up_to(self, last: Offset) -> Self;
+    fn with_last(self, last: Offset) -> Self;
 
     /// Returns whether two runs can be merged if they are adjacent.
-    fn joins(&self, other: &Self) -> bool;
+    fn can_merge(&self, other: &Self) -> bool;
 }
 
 /// A map of non-overlapping runs, keyed by their first offsets.
 #[derive(Clone, Debug)]
-pub(super) struct Spans<T> {
+pub(super) struct RunMap<T> {
     runs: BTreeMap<Offset, T>,
     /// The total number of offsets in all runs.
     len: i64,
 }
 
-impl<T> Default for Spans<T> {
+impl<T> Default for RunMap<T> {
     fn default() -> Self {
-        Spans { runs: BTreeMap::new(), len: 0 }
+        RunMap { runs: BTreeMap::new(), len: 0 }
     }
 }
 
-impl<T: Span> Spans<T> {
+impl<T: OffsetRun> RunMap<T> {
     /// Returns the total number of offsets in all runs.
     pub(super) fn len(&self) -> i64 {
         self.len
@@ -63,11 +63,11 @@ impl<T: Span> Spans<T> {
     }
 
     /// Returns the run that starts at `first`. The caller must not change its last offset.
-    pub(super) fn at(&mut self, first: Offset) -> Option<&mut T> {
+    pub(super) fn get_mut(&mut self, first: Offset) -> Option<&mut T> {
         self.runs.get_mut(&first)
     }
 
-    /// Returns the runs that start from `first` to `last`. To include partly overlapping runs, [split](Spans::cut) at
+    /// Returns the runs that start from `first` to `last`. To include partly overlapping runs, [split](RunMap::split_at) at
     /// both ends first.
     pub(super) fn within(&self, first: Offset, last: Offset) -> impl Iterator<Item = (Offset, T)> + '_ {
         self.runs.range(first..=last).map(|(first, run)| (*first, run.clone()))
@@ -75,27 +75,27 @@ impl<T: Span> Spans<T> {
 
     /// Splits the run that spans `offset`, so that a new run starts there. Returns the first offset of the original
     /// run, and the new run.
-    pub(super) fn cut(&mut self, at: Offset) -> Option<(Offset, T)> {
-        let (first, run) = self.runs.range_mut(..at).next_back().filter(|(_, run)| at <= run.last())?;
-        let (first, behind) = (*first, run.clone());
-        *run = behind.clone().up_to(at - 1);
-        self.runs.insert(at, behind.clone());
-        Some((first, behind))
+    pub(super) fn split_at(&mut self, offset: Offset) -> Option<(Offset, T)> {
+        let (first, run) = self.runs.range_mut(..offset).next_back().filter(|(_, run)| offset <= run.last())?;
+        let (first, tail) = (*first, run.clone());
+        *run = tail.clone().with_last(offset - 1);
+        self.runs.insert(offset, tail.clone());
+        Some((first, tail))
     }
 
     /// Builds a map from sorted runs. This is much faster and uses less memory than inserting them one at a time.
-    pub(super) fn in_order(runs: impl Iterator<Item = (Offset, T)>) -> Self {
+    pub(super) fn from_sorted(runs: impl Iterator<Item = (Offset, T)>) -> Self {
         let (mut joined, mut len): (Vec<(Offset, T)>, _) = (Vec::new(), 0);
         for (first, run) in runs {
             len += run.last() - first + 1;
             match joined.last_mut() {
-                Some((_, former)) if former.last() + 1 == first && former.joins(&run) => {
-                    *former = former.clone().up_to(run.last());
+                Some((_, previous)) if previous.last() + 1 == first && previous.can_merge(&run) => {
+                    *previous = previous.clone().with_last(run.last());
                 }
                 _ => joined.push((first, run)),
             }
         }
-        Spans { runs: joined.into_iter().collect(), len }
+        RunMap { runs: joined.into_iter().collect(), len }
     }
 
     /// Returns whether all runs end before `offset`. Most runs are inserted in order, and this check saves them a
@@ -109,16 +109,16 @@ impl<T: Span> Spans<T> {
         self.len += run.last() - first + 1;
         let is_last = self.all_before(first);
         let before = if is_last { self.runs.last_key_value() } else { self.runs.range(..first).next_back() };
-        if let Some((before, former)) = before
-            && former.last() + 1 == first
-            && former.joins(&run)
+        if let Some((before, previous)) = before
+            && previous.last() + 1 == first
+            && previous.can_merge(&run)
         {
             first = *before;
         }
-        let behind = run.last() + 1;
-        if !is_last && let Some(next) = self.runs.get(&behind).filter(|next| run.joins(next)).cloned() {
-            self.runs.remove(&behind);
-            run = run.up_to(next.last());
+        let after = run.last() + 1;
+        if !is_last && let Some(next) = self.runs.get(&after).filter(|next| run.can_merge(next)).cloned() {
+            self.runs.remove(&after);
+            run = run.with_last(next.last());
         }
         self.runs.insert(first, run);
     }
@@ -137,15 +137,15 @@ impl<T: Span> Spans<T> {
     }
 
     /// Removes the offsets from `first` to `last`, inclusive, and returns the removed runs.
-    pub(super) fn take(&mut self, first: Offset, last: Offset) -> Vec<(Offset, T)> {
+    pub(super) fn remove_range(&mut self, first: Offset, last: Offset) -> Vec<(Offset, T)> {
         if self.all_before(first) {
             return Vec::new();
         }
         if self.runs.last_key_value().is_some_and(|(only, run)| *only == first && run.last() <= last) {
             return self.remove_last().into_iter().collect(); // fast path: the last run often changes next
         }
-        self.cut(first);
-        self.cut(last.saturating_add(1));
+        self.split_at(first);
+        self.split_at(last.saturating_add(1));
         let firsts: Vec<_> = self.runs.range(first..=last).map(|(first, _)| *first).collect();
         firsts.into_iter().filter_map(|first| Some((first, self.remove(first)?))).collect()
     }
@@ -156,21 +156,21 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Copy, Debug)]
-    struct Run {
+    struct TestRun {
         last: Offset,
         kind: u64,
     }
 
-    impl Span for Run {
+    impl OffsetRun for TestRun {
         fn last(&self) -> Offset {
             self.last
         }
 
-        fn up_to(self, last: Offset) -> Self {
-            Run { last, ..self }
+        fn with_last(self, last: Offset) -> Self {
+            TestRun { last, ..self }
         }
 
-        fn joins(&self, other: &Self) -> bool {
+        fn can_merge(&self, other: &Self) -> bool {
             self.kind == other.kind
         }
     }
@@ -184,18 +184,18 @@ mod tests {
             (seed >> 33) % end
         };
         for _ in 0..500 {
-            let (mut runs, mut model) = (Spans::default(), BTreeMap::new());
+            let (mut runs, mut model) = (RunMap::default(), BTreeMap::new());
             for _ in 0..30 {
                 let (first, kind) = (below(30).cast_signed(), below(3));
                 let last = first + below(10).cast_signed();
-                runs.take(first, last);
+                runs.remove_range(first, last);
                 model.retain(|offset, _| *offset < first || last < *offset);
                 if 0 < kind {
-                    runs.insert(first, Run { last, kind });
+                    runs.insert(first, TestRun { last, kind });
                     model.extend((first..=last).map(|offset| (offset, kind)));
                 }
-                let single = model.iter().map(|(offset, kind)| (*offset, Run { last: *offset, kind: *kind }));
-                for runs in [&runs, &Spans::in_order(single)] {
+                let single = model.iter().map(|(offset, kind)| (*offset, TestRun { last: *offset, kind: *kind }));
+                for runs in [&runs, &RunMap::from_sorted(single)] {
                     let found = (0..END).filter_map(|offset| Some((offset, runs.find(offset)?.1.kind)));
                     assert!(found.eq(model.iter().map(|(offset, kind)| (*offset, *kind))), "{runs:?}, {model:?}");
                     assert_eq!(runs.len(), model.len() as i64);

@@ -36,17 +36,17 @@ impl<'a> Background<'a> {
     /// Syncs appended records in topics that require it, and seals full segments. Errors are reported by the
     /// partition's next append or acknowledgement.
     pub fn flush(self) {
-        self.0.flush_by_hand();
+        self.0.flush_manually();
     }
 
     /// Writes the producer batches whose linger time has expired on the simulated clock.
     pub fn run_timers(self) {
-        self.0.run_timer_by_hand();
+        self.0.run_timers_manually();
     }
 
     /// Runs the periodic task of `log.flush.offset.checkpoint.interval.ms`.
     pub fn tick(self) {
-        self.0.tick_by_hand();
+        self.0.checkpoint_manually();
     }
 
     /// Runs the periodic retention check of `log.retention.check.interval.ms`.
@@ -60,7 +60,7 @@ impl<'a> Background<'a> {
 
     /// Compacts the logs that need it, as the cleaner does every `log.cleaner.backoff.ms`.
     pub fn compact(self) {
-        self.0.compact_by_hand();
+        self.0.compact_manually();
     }
 
     /// Deletes committed offsets that were unused for
@@ -71,7 +71,7 @@ impl<'a> Background<'a> {
     ///
     /// The error of the first group whose offsets could not be deleted. The other groups are still processed.
     pub fn expire_offsets(self) -> Result<()> {
-        self.0.expire_offsets_by_hand()
+        self.0.expire_offsets_manually()
     }
 
     /// Runs all background tasks, in this order: timers, flush, tick, compaction, retention and offset expiry.
@@ -121,7 +121,7 @@ mod tests {
         for number in 0..200 {
             producer.send(ProducerRecord::new("t", "v").key("k").partition(number % 5)).unwrap().wait().unwrap();
         }
-        broker.flush_by_hand();
+        broker.flush_manually();
         assert!(broker.engine().topics.compact_next(&|_| true));
         assert_eq!(broker.stats().compaction.runs, 5);
         assert!(!broker.engine().topics.compact_next(&|_| true));

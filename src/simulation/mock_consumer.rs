@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::SimulatedClock;
-use super::world::World;
+use super::world::MockEngine;
 use crate::assignor::client_assignor;
 use crate::broker::Broker;
 use crate::client::{OffsetAndMetadata, PartitionAssignor, ProducerRecord};
 use crate::clock::Clock;
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
-use crate::consumer::{Consumer, Script};
+use crate::consumer::{Consumer, MockScript};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{Offset, TopicPartition};
@@ -70,17 +70,17 @@ use crate::wait::Waker;
 /// advances the [`clock`](MockConsumer::clock) by its timeout, up to one hour. Background tasks run inside polls. A
 /// consumer that lets `max.poll.interval.ms` pass between two polls is removed from its group.
 #[derive(Clone)]
-pub struct MockConsumer(Arc<Mocked>);
+pub struct MockConsumer(Arc<MockState>);
 
-struct Mocked {
+struct MockState {
     /// The configuration of the temporary member that joins the group to trigger a rebalance.
-    visitor: ConsumerConfig,
+    temporary_member_config: ConsumerConfig,
     /// One task for each of the next polls, in order. None is added after the consumer is closed.
     tasks: Mutex<VecDeque<PollTask>>,
     waker: Waker,
     /// Set once, when the consumer is closed or dropped.
     is_closed: AtomicBool,
-    world: World,
+    engine: MockEngine,
 }
 
 type PollTask = Box<dyn FnOnce(&MockConsumer) -> Result<()> + Send>;
@@ -100,26 +100,27 @@ impl MockConsumer {
     ///
     /// The errors of [`Broker::consumer`], and I/O errors from creating the temporary directory.
     pub fn new(mut config: ConsumerConfig) -> Result<(Consumer, Self)> {
-        let world = World::open()?;
-        let mut visitor = ConsumerConfig::new().group_protocol(config.get_group_protocol());
+        let engine = MockEngine::open()?;
+        let mut member_config = ConsumerConfig::new().group_protocol(config.get_group_protocol());
         if let Some(group) = config.get_group_id() {
-            visitor = visitor.group_id(group);
+            member_config = member_config.group_id(group);
         }
         if config.get_group_protocol() == GroupProtocol::Classic {
-            let usual = config.get_partition_assignment_strategy().iter().filter_map(assignor);
-            let strategies: Vec<_> = usual.map(|usual| AssignmentStrategy::Custom(world.scripted(usual))).collect();
-            visitor = visitor.partition_assignment_strategy(strategies.clone());
+            let base_assignor = config.get_partition_assignment_strategy().iter().filter_map(assignor);
+            let strategies: Vec<_> =
+                base_assignor.map(|base_assignor| AssignmentStrategy::Custom(engine.scripted(base_assignor))).collect();
+            member_config = member_config.partition_assignment_strategy(strategies.clone());
             config = config.partition_assignment_strategy(strategies);
         }
-        let mut consumer = world.broker.consumer(config)?;
-        let mock = MockConsumer(Arc::new(Mocked {
-            visitor,
+        let mut consumer = engine.broker.consumer(config)?;
+        let mock = MockConsumer(Arc::new(MockState {
+            temporary_member_config: member_config,
             tasks: Mutex::default(),
             waker: consumer.waker(),
             is_closed: AtomicBool::new(false),
-            world,
+            engine,
         }));
-        consumer.follow(Arc::new(Polls(mock.clone())));
+        consumer.set_script(Arc::new(PollHooks(mock.clone())));
         Ok((consumer, mock))
     }
 
@@ -142,8 +143,8 @@ impl MockConsumer {
     ///
     /// The errors of [`Producer::send`](crate::Producer::send) and of its acknowledgement.
     pub fn add_record(&self, record: ProducerRecord<'_>) -> Result<Offset> {
-        self.0.world.partition(&TopicPartition::new(record.get_topic(), record.get_partition().unwrap_or(0)))?;
-        Ok(self.0.world.producer.send(record)?.wait()?.offset)
+        self.0.engine.partition(&TopicPartition::new(record.get_topic(), record.get_partition().unwrap_or(0)))?;
+        Ok(self.0.engine.producer.send(record)?.wait()?.offset)
     }
 
     /// Sets the log start offsets of partitions, deleting earlier records. A partition that ends before the given
@@ -155,13 +156,13 @@ impl MockConsumer {
     /// beyond the end.
     pub fn update_beginning_offsets(&self, offsets: &[(TopicPartition, Offset)]) -> Result<()> {
         offsets.iter().try_for_each(|(name, offset)| {
-            let partition = self.0.world.partition(name)?;
+            let partition = self.0.engine.partition(name)?;
             let beginning = partition.log_start()?;
             if *offset < beginning {
                 let reason = format!("cannot move the start of {name} back to {offset}: it is already at {beginning}");
                 return Err(Error::illegal_argument(reason));
             }
-            self.0.world.extend(&partition, *offset)?;
+            self.0.engine.extend(&partition, *offset)?;
             partition.delete_records(*offset).map(drop)
         })
     }
@@ -175,14 +176,14 @@ impl MockConsumer {
     /// it.
     pub fn update_end_offsets(&self, offsets: &[(TopicPartition, Offset)]) -> Result<()> {
         offsets.iter().try_for_each(|(name, offset)| {
-            let partition = self.0.world.partition(name)?;
+            let partition = self.0.engine.partition(name)?;
             let end = partition.log_end()?;
             if *offset < end {
                 return Err(Error::illegal_argument(format!(
                     "cannot move the end of {name} back to {offset}: it is already at {end}"
                 )));
             }
-            self.0.world.extend(&partition, *offset)
+            self.0.engine.extend(&partition, *offset)
         })
     }
 
@@ -216,14 +217,14 @@ impl MockConsumer {
     /// [`create_topic`](Broker::create_topic).
     pub fn rebalance(&self, partitions: &[TopicPartition]) -> Result<()> {
         self.group()?;
-        partitions.iter().try_for_each(|partition| self.0.world.partition(partition).map(drop))?;
-        *self.0.world.wanted.lock() = Some(partitions.to_vec());
+        partitions.iter().try_for_each(|partition| self.0.engine.partition(partition).map(drop))?;
+        *self.0.engine.requested.lock() = Some(partitions.to_vec());
         // Force a rebalance by letting a member join and leave. It subscribes to a nonexistent topic, so it gets no
         // partitions.
-        let mut visitor = self.0.world.broker.consumer(self.0.visitor.clone())?;
-        visitor.subscribe(&[Uuid::new_v4().to_string()])?;
-        visitor.poll(Duration::ZERO)?;
-        visitor.close()
+        let mut member = self.0.engine.broker.consumer(self.0.temporary_member_config.clone())?;
+        member.subscribe(&[Uuid::new_v4().to_string()])?;
+        member.poll(Duration::ZERO)?;
+        member.close()
     }
 
     /// Removes the consumer from its group, as if its session had timed out. Its commits are then rejected. Its next
@@ -234,7 +235,7 @@ impl MockConsumer {
     /// [`InvalidGroupId`](ErrorKind::InvalidGroupId) if the consumer has no `group.id`,
     /// [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if it has never joined.
     pub fn lose_partitions(&self) -> Result<()> {
-        self.0.world.broker.remove_group_members(self.group()?, None)
+        self.0.engine.broker.remove_group_members(self.group()?, None)
     }
 
     /// Schedules `task` to run at the start of a future poll. Each poll runs one task, in the order of scheduling. If
@@ -277,7 +278,7 @@ impl MockConsumer {
     /// [`InvalidGroupId`](ErrorKind::InvalidGroupId) if the consumer has no `group.id`.
     pub fn committed(&self, partition: &TopicPartition) -> Result<Option<OffsetAndMetadata>> {
         let group = self.group()?;
-        let committed = self.0.world.broker.engine().coordinator.committed(group, std::slice::from_ref(partition))?;
+        let committed = self.0.engine.broker.engine().coordinator.committed(group, std::slice::from_ref(partition))?;
         Ok(committed.into_iter().next().flatten())
     }
 
@@ -288,40 +289,40 @@ impl MockConsumer {
 
     /// Returns the simulated clock. [Advance](SimulatedClock::advance) it to let time pass between polls.
     pub fn clock(&self) -> &SimulatedClock {
-        &self.0.world.clock
+        &self.0.engine.clock
     }
 
     /// Returns the underlying broker, for example to create topics with custom settings, to produce, or to inspect the
     /// group.
     pub fn broker(&self) -> &Broker {
-        &self.0.world.broker
+        &self.0.engine.broker
     }
 
     fn group(&self) -> Result<&str> {
-        self.0.visitor.get_group_id().ok_or_else(|| Error::new(ErrorKind::InvalidGroupId))
+        self.0.temporary_member_config.get_group_id().ok_or_else(|| Error::new(ErrorKind::InvalidGroupId))
     }
 }
 
 /// The hooks through which the consumer's polls drive the mock.
-struct Polls(MockConsumer);
+struct PollHooks(MockConsumer);
 
-impl Script for Polls {
+impl MockScript for PollHooks {
     fn begin_poll(&self, timeout: Duration) -> Result<Duration> {
         let task = self.0.0.tasks.lock().pop_front();
         task.map_or(Ok(()), |task| task(&self.0))?;
-        self.0.0.world.run_background();
+        self.0.0.engine.run_background();
         Ok(timeout.min(POLL_MAX))
     }
 
-    fn pass_until(&self, until: Option<Instant>) {
-        let clock = &self.0.0.world.clock;
+    fn advance_clock_to(&self, until: Option<Instant>) {
+        let clock = &self.0.0.engine.clock;
         let left = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(clock.instant()));
         clock.advance(left);
-        self.0.0.world.run_background();
+        self.0.0.engine.run_background();
     }
 }
 
-impl Drop for Polls {
+impl Drop for PollHooks {
     fn drop(&mut self) {
         self.0.0.is_closed.store(true, Ordering::Release);
         let tasks = std::mem::take(&mut *self.0.0.tasks.lock());
@@ -357,12 +358,12 @@ mod tests {
 
     #[test]
     fn directory_is_deleted_when_both_consumer_and_mock_are_dropped() {
-        for consumer_goes_first in [true, false] {
+        for drop_consumer_first in [true, false] {
             let (consumer, mock) = MockConsumer::new(ConsumerConfig::new().group_id("g")).unwrap();
-            let directory = mock.0.world.directory().to_owned();
+            let directory = mock.0.engine.directory().to_owned();
             let own = mock.clone();
             mock.schedule_poll_task(move |_| own.rebalance(&[])); // never runs, and holds a clone of the mock
-            if consumer_goes_first {
+            if drop_consumer_first {
                 drop(consumer);
                 assert!(directory.exists() && mock.is_closed());
                 mock.add_record(ProducerRecord::new("t", "v")).unwrap();

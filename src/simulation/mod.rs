@@ -65,7 +65,7 @@ impl SimulatedDisk {
         let path = directory.as_ref();
         let path = std::path::absolute(path).map_err(|error| Error::io("find the data directory", path, error))?;
         let (disk, clock) = (Arc::new(self.clone()), Arc::new(self.clock().clone()));
-        Broker::open_configured(&path, disk, clock, config, broker::Background::ByHand)
+        Broker::open_configured(&path, disk, clock, config, broker::BackgroundMode::Manual)
     }
 
     /// Simulates killing the process that has `broker` open. Nothing already written is lost, and nothing more is

@@ -7,27 +7,27 @@ use crate::sync::{Arc, Mutex};
 use crate::types::TopicPartition;
 
 /// The assignment that the test has requested, or `None` if it has not requested one.
-pub(super) type Wanted = Arc<Mutex<Option<Vec<TopicPartition>>>>;
+pub(super) type RequestedAssignment = Arc<Mutex<Option<Vec<TopicPartition>>>>;
 
 /// An assignor that delegates to another one until the test requests specific partitions. It reports the other
 /// assignor's name and protocols.
 #[derive(Debug)]
 pub(super) struct ScriptedAssignor {
-    pub(super) usual: Arc<dyn PartitionAssignor>,
-    pub(super) wanted: Wanted,
+    pub(super) base_assignor: Arc<dyn PartitionAssignor>,
+    pub(super) requested: RequestedAssignment,
 }
 
 impl PartitionAssignor for ScriptedAssignor {
     fn name(&self) -> &str {
-        self.usual.name()
+        self.base_assignor.name()
     }
 
     fn protocols(&self) -> &[RebalanceProtocol] {
-        self.usual.protocols()
+        self.base_assignor.protocols()
     }
 
     fn user_data(&self, last_assignment: &[TopicPartition], generation: Option<i32>) -> Option<Vec<u8>> {
-        self.usual.user_data(last_assignment, generation)
+        self.base_assignor.user_data(last_assignment, generation)
     }
 
     fn assign(
@@ -35,16 +35,16 @@ impl PartitionAssignor for ScriptedAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let wanted = self.wanted.lock().clone();
-        let Some(wanted) = wanted else { return self.usual.assign(partition_counts, members) };
+        let requested = self.requested.lock().clone();
+        let Some(requested) = requested else { return self.base_assignor.assign(partition_counts, members) };
         let mut assigned = vec![Vec::new(); members.len()];
-        for partition in wanted {
-            let is_there = partition_counts.get(partition.topic()).is_some_and(|count| partition.partition() < *count);
+        for partition in requested {
+            let exists = partition_counts.get(partition.topic()).is_some_and(|count| partition.partition() < *count);
             let subscribes =
                 |member: &MemberSubscription| member.topics.iter().any(|topic| **topic == *partition.topic());
-            let member = members.iter().position(subscribes).filter(|_| is_there);
-            if let Some(share) = member.and_then(|member| assigned.get_mut(member)) {
-                share.push(partition);
+            let member = members.iter().position(subscribes).filter(|_| exists);
+            if let Some(assignment) = member.and_then(|member| assigned.get_mut(member)) {
+                assignment.push(partition);
             }
         }
         assigned

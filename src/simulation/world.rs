@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::scripted_assignor::{ScriptedAssignor, Wanted};
+use super::scripted_assignor::{RequestedAssignment, ScriptedAssignor};
 use super::{Background, SimulatedClock, SimulatedDisk};
 use crate::broker::Broker;
 use crate::client::PartitionAssignor;
@@ -19,35 +19,35 @@ use crate::topic::Partition;
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// An engine in a temporary directory, without background threads, whose assignments and offsets a test can set.
-pub(super) struct World {
+pub(super) struct MockEngine {
     pub(super) producer: Producer,
     /// The partitions that the consumer should be assigned.
-    pub(super) wanted: Wanted,
+    pub(super) requested: RequestedAssignment,
     /// Held while topics or partitions are created.
-    making: Mutex<()>,
+    create_lock: Mutex<()>,
     pub(super) clock: SimulatedClock,
     pub(super) broker: Broker,
     /// Declared last, so that the directory is deleted after the broker is closed.
-    _directory: Directory,
+    _directory: TempDirectory,
 }
 
-impl World {
+impl MockEngine {
     pub(super) fn open() -> Result<Self> {
-        let directory = Directory(std::env::temp_dir().join(format!("thalweg-mock-{}", Uuid::new_v4())));
+        let directory = TempDirectory(std::env::temp_dir().join(format!("thalweg-mock-{}", Uuid::new_v4())));
         let disk = SimulatedDisk::new();
         let config = BrokerConfig::new().offsets_topic_num_partitions(1).offsets_topic_durability(Durability::Os);
         let broker = disk.open_broker(&directory.0, config)?;
         // No background thread exists to run retries.
         let producer = broker.producer(ProducerConfig::new().retries(0).max_block(Duration::ZERO))?;
-        let (wanted, making, clock) = (Wanted::default(), Mutex::default(), disk.clock().clone());
-        let world = World { producer, wanted, making, clock, broker, _directory: directory };
-        world.broker.engine().coordinator.replace_assignors(|usual| world.scripted(usual));
-        Ok(world)
+        let (requested, create_lock, clock) = (RequestedAssignment::default(), Mutex::default(), disk.clock().clone());
+        let engine = MockEngine { producer, requested, create_lock, clock, broker, _directory: directory };
+        engine.broker.engine().coordinator.replace_assignors(|base_assignor| engine.scripted(base_assignor));
+        Ok(engine)
     }
 
     /// Wraps an assignor so that it returns the assignment that the test requested, if any.
-    pub(super) fn scripted(&self, usual: Arc<dyn PartitionAssignor>) -> Arc<dyn PartitionAssignor> {
-        Arc::new(ScriptedAssignor { usual, wanted: Arc::clone(&self.wanted) })
+    pub(super) fn scripted(&self, base_assignor: Arc<dyn PartitionAssignor>) -> Arc<dyn PartitionAssignor> {
+        Arc::new(ScriptedAssignor { base_assignor, requested: Arc::clone(&self.requested) })
     }
 
     /// Runs the timers and the flush that background threads would run.
@@ -60,7 +60,7 @@ impl World {
     /// Returns the partition, and creates it first if it does not exist.
     pub(super) fn partition(&self, name: &TopicPartition) -> Result<Arc<Partition>> {
         let broker = &self.broker;
-        let _making = self.making.lock();
+        let _guard = self.create_lock.lock();
         let found = broker.partition(name);
         if !matches!(found.as_ref().map_err(Error::kind), Err(ErrorKind::UnknownTopicOrPartition { .. })) {
             return found;
@@ -101,9 +101,9 @@ impl World {
 }
 
 /// A temporary directory that is deleted on drop.
-struct Directory(PathBuf);
+struct TempDirectory(PathBuf);
 
-impl Drop for Directory {
+impl Drop for TempDirectory {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             tracing::warn!(directory = %self.0.display(), "cannot remove the temporary directory of a mock consumer: {error}");

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::disk::{Disk, OpenMode};
 
 /// Names of the settings and thumbnail files of Finder and Explorer.
-const NAMES: [&str; 3] = [".DS_Store", "desktop.ini", "Thumbs.db"];
+const DESKTOP_FILE_NAMES: [&str; 3] = [".DS_Store", "desktop.ini", "Thumbs.db"];
 
 /// Magic bytes of an AppleDouble file. In archives and on FAT, macOS stores the attributes of `x` in such a file,
 /// `._x`.
@@ -21,5 +21,5 @@ pub(super) fn is_desktop_file(disk: &dyn Disk, dir: &Path, name: &str) -> bool {
             && disk.open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut start, 0)).is_ok()
             && start == APPLE_DOUBLE
     };
-    NAMES.contains(&name) || name.starts_with("._") && is_apple_double()
+    DESKTOP_FILE_NAMES.contains(&name) || name.starts_with("._") && is_apple_double()
 }

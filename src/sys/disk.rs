@@ -9,7 +9,7 @@ use std::path::Path;
 use super::sync::sync_many::SyncMethod;
 use super::sync::sync_point::SyncPoint;
 use super::system::inode;
-use super::{HeldDirectory, Window};
+use super::{PinnedDirectory, WriteMap};
 use crate::sync::Arc;
 use crate::types::{FilePos, Timestamp};
 
@@ -18,11 +18,11 @@ use crate::types::{FilePos, Timestamp};
 pub(crate) trait Disk: fmt::Debug + Send + Sync {
     /// Pins the data directory: paths inside it now resolve through its open descriptor or fail, even if the directory
     /// is renamed or replaced. Test disks may ignore this.
-    fn hold(&self, _dir: &Arc<HeldDirectory>) {}
+    fn pin_directory(&self, _dir: &Arc<PinnedDirectory>) {}
 
-    /// Checks that the [pinned](Disk::hold) data directory has not been replaced and that this process still holds its
+    /// Checks that the [pinned](Disk::pin_directory) data directory has not been replaced and that this process still holds its
     /// lock. After a failed check, all further changes are rejected.
-    fn confirm(&self) -> io::Result<()> {
+    fn check_ownership(&self) -> io::Result<()> {
         Ok(())
     }
 
@@ -31,7 +31,7 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
     ///
     /// Copies of the file have a different identity, and so does the same file after a reboot or a remount. As long as
     /// the identity is unchanged, the page cache still reflects everything written to the file.
-    fn whereabouts(&self, _path: &Path) -> Option<String> {
+    fn cache_identity(&self, _path: &Path) -> Option<String> {
         None
     }
 
@@ -132,7 +132,7 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
 
     /// Starts write-back of a range, so that a later [`sync`](DiskFile::sync) has less to wait for. Gives no durability
     /// guarantee, and does nothing on systems without such a call.
-    fn begin_sync(&self, _range: Range<u64>) {}
+    fn start_writeback(&self, _range: Range<u64>) {}
 
     /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
@@ -157,13 +157,13 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Returns whether bytes already written can safely be overwritten through a [writable map](DiskFile::window).
-    fn has_windows(&self) -> bool {
+    /// Returns whether bytes already written can safely be overwritten through a [writable map](DiskFile::map_for_writing).
+    fn supports_write_maps(&self) -> bool {
         false
     }
 
     /// Maps `range` for writing. The range must already have been written, so that its blocks are allocated.
-    fn window(&self, _range: Range<FilePos>) -> io::Result<Window> {
+    fn map_for_writing(&self, _range: Range<FilePos>) -> io::Result<WriteMap> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -184,7 +184,7 @@ pub(crate) enum OpenMode {
     Create,
     /// Opens an existing file for direct reads, which bypass the page cache. The kernel writes dirty pages back before
     /// such a read, but they are only durable after the next sync.
-    Device,
+    Direct,
 }
 
 /// A directory entry with its metadata.
@@ -214,25 +214,25 @@ mod tests {
     fn listing_has_no_duplicates_during_concurrent_renames() {
         let memory = Path::new("/dev/shm"); // tmpfs lists the newest name last
         let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
-        let (disk, is_over) = (RealDisk::default(), AtomicBool::new(false));
+        let (disk, is_done) = (RealDisk::default(), AtomicBool::new(false));
         thread::scope(|scope| {
             scope.spawn(|| {
                 // Use enough files that a listing takes several system calls.
-                for number in (0..200).cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                for number in (0..200).cycle().take_while(|_| !is_done.load(Ordering::Relaxed)) {
                     let (new, name) = (dir.path().join("new"), dir.path().join(number.to_string()));
                     fs::write(&new, "").unwrap();
                     let _ = fs::remove_file(&name);
                     disk.rename(&new, &name).unwrap(); // retries on Windows, which rejects a rename during a `stat`
                 }
             });
-            let twice = |names: &[String]| names.windows(2).any(|pair| pair[0] == pair[1]);
+            let has_duplicates = |names: &[String]| names.windows(2).any(|pair| pair[0] == pair[1]);
             let count = (0..3000)
                 .filter(|_| {
                     let listed = disk.list(dir.path()).unwrap().into_iter().map(|entry| entry.name);
-                    twice(&listed.collect::<Vec<_>>()) || twice(&disk.names(dir.path()).unwrap())
+                    has_duplicates(&listed.collect::<Vec<_>>()) || has_duplicates(&disk.names(dir.path()).unwrap())
                 })
                 .count();
-            is_over.store(true, Ordering::Relaxed);
+            is_done.store(true, Ordering::Relaxed);
             assert_eq!(count, 0);
         });
     }

@@ -26,13 +26,13 @@ pub(crate) struct Faults {
     /// Fails the next preallocation after half of the space was allocated.
     pub(crate) next_reserve: Mutex<Option<io::ErrorKind>>,
     /// Simulates a file system that does not support preallocation.
-    pub(crate) reserves_nothing: AtomicBool,
+    pub(crate) preallocation_unsupported: AtomicBool,
     pub(crate) next_create: Mutex<Option<io::ErrorKind>>,
     /// Number of files and directories that can still be created, if limited. A removal frees an inode.
     pub(crate) inodes_left: Mutex<Option<usize>>,
     pub(crate) next_rename: Mutex<Option<io::ErrorKind>>,
     /// Makes directory renames fail, as they do in a lower layer of overlayfs.
-    pub(crate) moves_no_dirs: AtomicBool,
+    pub(crate) dir_renames_unsupported: AtomicBool,
     pub(crate) next_len: Mutex<Option<io::ErrorKind>>,
     pub(crate) next_remove: Mutex<Option<io::ErrorKind>>,
     /// Number of directory syncs that succeed before one fails with `EMFILE`.
@@ -42,22 +42,22 @@ pub(crate) struct Faults {
     /// Number of modifying or syncing operations that succeed before one fails.
     pub(crate) changes_left: Mutex<Option<usize>>,
     /// Once `changes_left` is used up, fails all later changes too, as if the process had been killed.
-    pub(crate) breaks: AtomicBool,
+    pub(crate) keeps_failing: AtomicBool,
     /// Counts syncs without performing them, for tests that do not simulate a power loss.
-    pub(crate) pretends: AtomicBool,
+    pub(crate) skips_syncs: AtomicBool,
     /// Number of file syncs started.
     pub(crate) syncs: AtomicUsize,
     /// Number of writes started.
     pub(crate) writes: AtomicUsize,
     /// Total number of entries returned by directory listings.
     pub(crate) listed: AtomicUsize,
-    held: Mutex<Held>,
+    blocked: Mutex<BlockedOperations>,
     released: Condvar,
 }
 
 /// The kinds of operation that currently block.
 #[derive(Clone, Copy, Debug, Default)]
-struct Held {
+struct BlockedOperations {
     syncs: bool,
     writes: bool,
 }
@@ -71,18 +71,18 @@ impl FaultyDisk {
 impl Faults {
     /// Blocks every sync until [`release`](Faults::release) is called.
     pub(crate) fn hold_syncs(&self) {
-        self.held.lock().syncs = true;
+        self.blocked.lock().syncs = true;
     }
 
     /// Blocks every write until [`release`](Faults::release) is called.
     pub(crate) fn hold_writes(&self) {
-        self.held.lock().writes = true;
+        self.blocked.lock().writes = true;
     }
 
-    fn wait_while(&self, is_held: impl Fn(&Held) -> bool) {
-        let mut held = self.held.lock();
-        while is_held(&held) {
-            self.released.wait(&mut held);
+    fn wait_while(&self, is_held: impl Fn(&BlockedOperations) -> bool) {
+        let mut blocked = self.blocked.lock();
+        while is_held(&blocked) {
+            self.released.wait(&mut blocked);
         }
     }
 
@@ -102,17 +102,17 @@ impl Faults {
         Ok(())
     }
 
-    fn give_inodes(&self, count: usize) {
+    fn free_inodes(&self, count: usize) {
         if let Some(left) = &mut *self.inodes_left.lock() {
             *left += count;
         }
     }
 
-    fn change(&self) -> io::Result<()> {
+    fn count_change(&self) -> io::Result<()> {
         let mut left = self.changes_left.lock();
         match &mut *left {
             Some(0) => {
-                if !self.breaks.load(Ordering::SeqCst) {
+                if !self.keeps_failing.load(Ordering::SeqCst) {
                     *left = None;
                 }
                 Err(io::ErrorKind::Other.into())
@@ -126,18 +126,18 @@ impl Faults {
     }
 
     pub(crate) fn release(&self) {
-        *self.held.lock() = Held::default();
+        *self.blocked.lock() = BlockedOperations::default();
         self.released.notify_all();
     }
 }
 
-fn fail(fault: &Mutex<Option<io::ErrorKind>>) -> io::Result<()> {
+fn fire_fault(fault: &Mutex<Option<io::ErrorKind>>) -> io::Result<()> {
     fault.lock().take().map_or(Ok(()), |kind| Err(kind.into()))
 }
 
 impl Disk for FaultyDisk {
-    fn whereabouts(&self, path: &Path) -> Option<String> {
-        RealDisk::default().whereabouts(path)
+    fn cache_identity(&self, path: &Path) -> Option<String> {
+        RealDisk::default().cache_identity(path)
     }
 
     fn is_on_mount_of_parent(&self, dir: &Path) -> bool {
@@ -145,7 +145,7 @@ impl Disk for FaultyDisk {
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        self.0.change()?;
+        self.0.count_change()?;
         self.0.take_inode(dir)?;
         RealDisk::default().create_dir(dir)
     }
@@ -168,31 +168,31 @@ impl Disk for FaultyDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         if mode == OpenMode::Create {
-            fail(&self.0.next_create)?;
-            self.0.change()?;
+            fire_fault(&self.0.next_create)?;
+            self.0.count_change()?;
             self.0.take_inode(path)?;
         }
         Ok(Arc::new(FaultyFile { file: RealDisk::default().open(path, mode)?, faults: Arc::clone(&self.0) }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fail(&self.0.next_rename)?;
-        if self.0.moves_no_dirs.load(Ordering::SeqCst) && from.is_dir() {
+        fire_fault(&self.0.next_rename)?;
+        if self.0.dir_renames_unsupported.load(Ordering::SeqCst) && from.is_dir() {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
-        self.0.change()?;
+        self.0.count_change()?;
         let replaced = usize::from(to.exists());
-        RealDisk::default().rename(from, to).inspect(|()| self.0.give_inodes(replaced))
+        RealDisk::default().rename(from, to).inspect(|()| self.0.free_inodes(replaced))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        fail(&self.0.next_remove)?;
-        self.0.change()?;
-        RealDisk::default().remove_file(path).inspect(|()| self.0.give_inodes(1))
+        fire_fault(&self.0.next_remove)?;
+        self.0.count_change()?;
+        RealDisk::default().remove_file(path).inspect(|()| self.0.free_inodes(1))
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        if let Err(error) = self.0.change() {
+        if let Err(error) = self.0.count_change() {
             // Simulate a partial removal by deleting one file before failing.
             if let Some(entry) = RealDisk::default().list(dir)?.iter().find(|entry| !entry.is_dir) {
                 RealDisk::default().remove_file(&dir.join(&entry.name))?;
@@ -200,7 +200,7 @@ impl Disk for FaultyDisk {
             return Err(error);
         }
         let inside = self.list(dir).map_or(0, |entries| entries.len());
-        RealDisk::default().remove_dir(dir).inspect(|()| self.0.give_inodes(inside + 1))
+        RealDisk::default().remove_dir(dir).inspect(|()| self.0.free_inodes(inside + 1))
     }
 
     fn sync_dir(&self, dir: &Path, point: SyncPoint) -> io::Result<()> {
@@ -209,14 +209,14 @@ impl Disk for FaultyDisk {
         match &mut *left {
             Some(0) => {
                 *left = None;
-                return Err(crate::sys::error_of(EMFILE));
+                return Err(crate::sys::error_from_errno(EMFILE));
             }
             Some(left) => *left -= 1,
             None => {}
         }
         drop(left);
-        self.0.change()?;
-        if self.0.pretends.load(Ordering::SeqCst) { Ok(()) } else { RealDisk::default().sync_dir(dir, point) }
+        self.0.count_change()?;
+        if self.0.skips_syncs.load(Ordering::SeqCst) { Ok(()) } else { RealDisk::default().sync_dir(dir, point) }
     }
 }
 
@@ -228,7 +228,7 @@ struct FaultyFile {
 
 impl DiskFile for FaultyFile {
     fn len(&self) -> io::Result<u64> {
-        fail(&self.faults.next_len)?;
+        fire_fault(&self.faults.next_len)?;
         self.file.len()
     }
 
@@ -246,7 +246,7 @@ impl DiskFile for FaultyFile {
         match &mut *left {
             Some(0) => {
                 *left = None;
-                return Err(crate::sys::error_of(EIO));
+                return Err(crate::sys::error_from_errno(EIO));
             }
             Some(left) => *left -= 1,
             None => {}
@@ -261,11 +261,11 @@ impl DiskFile for FaultyFile {
         if self.faults.next_write.lock().is_some() {
             self.file.write_at(bytes.get(..bytes.len() / 2).unwrap_or_default(), pos)?;
         }
-        fail(&self.faults.next_write)?;
+        fire_fault(&self.faults.next_write)?;
         if self.faults.full.load(Ordering::SeqCst) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if let Err(error) = self.faults.change() {
+        if let Err(error) = self.faults.count_change() {
             self.file.write_at(bytes.get(..bytes.len() / 2).unwrap_or_default(), pos)?;
             return Err(error);
         }
@@ -275,22 +275,22 @@ impl DiskFile for FaultyFile {
     fn sync(&self, point: SyncPoint) -> io::Result<()> {
         self.faults.syncs.fetch_add(1, Ordering::SeqCst);
         self.faults.wait_while(|held| held.syncs);
-        fail(&self.faults.next_sync)?;
-        self.faults.change()?;
-        if self.faults.pretends.load(Ordering::SeqCst) { Ok(()) } else { self.file.sync(point) }
+        fire_fault(&self.faults.next_sync)?;
+        self.faults.count_change()?;
+        if self.faults.skips_syncs.load(Ordering::SeqCst) { Ok(()) } else { self.file.sync(point) }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        fail(&self.faults.next_set_len)?;
-        self.faults.change()?;
+        fire_fault(&self.faults.next_set_len)?;
+        self.faults.count_change()?;
         self.file.set_len(len)
     }
 
     fn reserve(&self, len: u64) -> io::Result<bool> {
-        if self.faults.reserves_nothing.load(Ordering::SeqCst) {
+        if self.faults.preallocation_unsupported.load(Ordering::SeqCst) {
             return Ok(false);
         }
-        let failed = fail(&self.faults.next_reserve).and_then(|()| self.faults.change());
+        let failed = fire_fault(&self.faults.next_reserve).and_then(|()| self.faults.count_change());
         if let Err(error) = failed {
             self.file.set_len(self.file.len()?.max(len / 2))?;
             return Err(error);

@@ -13,7 +13,7 @@ pub(crate) struct LockFiles {
         any(not(unix), thalweg_portable),
         allow(dead_code, reason = "the lock file suffices on these platforms")
     )]
-    pub(crate) mark: &'static str,
+    pub(crate) marker: &'static str,
 }
 
 /// The reason why the directory lock could not be acquired.

@@ -9,8 +9,8 @@
 //! - [`Reserve`] holds back disk space and inodes for use when the disk is full.
 //! - `SyncMany` syncs several files concurrently.
 //! - `SimulatedDisk` simulates power loss for tests, by discarding unsynced data.
-//! - [`RunningMark`] lets the next open detect whether the writes of a killed process are still in the page cache.
-//! - [`HeldDirectory`] pins the data directory, even if it is renamed, and locks out a second broker.
+//! - [`RunningMarker`] lets the next open detect whether the writes of a killed process are still in the page cache.
+//! - [`PinnedDirectory`] pins the data directory, even if it is renamed, and locks out a second broker.
 //!
 //! This layer has no notion of records. It contains most of the crate's `unsafe` code; the rest is in `record/crc.rs`,
 //! `kafka/flush.rs` and `kafka/headers.rs`. `tests/repository/layering.rs` checks the full list of files.
@@ -43,21 +43,21 @@ pub(crate) use erased_error::as_error;
 pub(crate) use faulty::{Faults, FaultyDisk};
 pub(crate) use file::append_file::{AppendFile, AppendFileOptions, WriteFailure};
 pub(crate) use file::file_bytes::FileBytes;
-pub(crate) use file::followed_file::{FollowedFile, is_sync_refused};
+pub(crate) use file::followed_file::{FollowedFile, is_sync_denied};
 pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
 #[cfg(test)]
 pub(crate) use file::positional_io::FileExt;
 pub(crate) use file::replace::{
-    INHERITED_BESIDE, SEGMENT_BESIDE, TEMPORARY, create_temporary, damage_of, replace_by_way_of, replace_with_copy,
-    rewrite, write_atomically, write_by_way_of, write_copy,
+    SEGMENT_TEMPORARY, TEMPORARY, UNVERIFIED_TEMPORARY, create_temporary, describe_damage, replace_via_temporary,
+    replace_with_copy, rewrite, write_atomically, write_copy, write_via_temporary,
 };
 pub(crate) use lock::{LockFailure, LockFiles};
-pub(crate) use prefetch::{prefetch, prefetch_room};
-pub(crate) use running_mark::{RUNNING, RunningMark};
+pub(crate) use prefetch::{prefetch, prefetch_for_write};
+pub(crate) use running_mark::{RUNNING, RunningMarker};
 #[cfg(feature = "simulation")]
 pub use simulated::{Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived};
-pub(crate) use space::reserve::{Reserve, is_full};
-pub(crate) use space::spare_files::is_reserve;
+pub(crate) use space::reserve::{Reserve, is_disk_full_error};
+pub(crate) use space::spare_files::is_reserve_file;
 pub use sync::sync_many::SyncMethod;
 #[cfg(not(feature = "simulation"))]
 pub(crate) use sync::sync_point::SyncPoint;
@@ -65,10 +65,10 @@ pub(crate) use sync::sync_point::SyncPoint;
 pub use sync::sync_point::SyncPoint;
 pub use sync::sync_times::SyncStats;
 #[cfg(any(test, feature = "simulation"))]
-pub(crate) use system::error_of;
+pub(crate) use system::error_from_errno;
 #[cfg(feature = "server")]
 pub(crate) use system::handles_allowed;
-pub(crate) use system::{Owner, access, free_bytes, is_out_of_handles, owner};
+pub(crate) use system::{FileOwner, access, free_bytes, is_out_of_handles, owner};
 pub(crate) use ticks::ticks;
 
 #[cfg(any(not(unix), thalweg_portable))]
@@ -76,4 +76,4 @@ use portable as file_system;
 #[cfg(all(unix, not(thalweg_portable)))]
 use unix as file_system;
 
-pub(crate) use file_system::{HeldDirectory, Process, RealDisk, Window};
+pub(crate) use file_system::{ForkGuard, PinnedDirectory, RealDisk, WriteMap};

@@ -6,7 +6,7 @@ use std::mem::MaybeUninit;
 #[inline(always)]
 pub(crate) fn prefetch(bytes: &[u8]) {
     #[cfg(target_arch = "x86_64")]
-    for line in bytes.chunks(LINE) {
+    for line in bytes.chunks(CACHE_LINE_LEN) {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         // SAFETY: a prefetch has no effect that the program can observe and is valid for any address. This address is
         // also inside a live slice.
@@ -18,18 +18,18 @@ pub(crate) fn prefetch(bytes: &[u8]) {
 
 /// Like [`prefetch`], but for memory that is about to be written.
 #[inline(always)]
-pub(crate) fn prefetch_room(room: &mut [MaybeUninit<u8>]) {
+pub(crate) fn prefetch_for_write(memory: &mut [MaybeUninit<u8>]) {
     #[cfg(target_arch = "x86_64")]
-    for line in room.chunks(LINE) {
+    for line in memory.chunks(CACHE_LINE_LEN) {
         use std::arch::x86_64::{_MM_HINT_ET0, _mm_prefetch};
         // SAFETY: a prefetch has no effect that the program can observe and is valid for any address, even if the
         // memory is uninitialized. This address is also inside a live slice.
         unsafe { _mm_prefetch::<_MM_HINT_ET0>(line.as_ptr().cast()) };
     }
     #[cfg(not(target_arch = "x86_64"))]
-    let _ = room;
+    let _ = memory;
 }
 
 /// Size of a CPU cache line in bytes.
 #[cfg(target_arch = "x86_64")]
-const LINE: usize = 64;
+const CACHE_LINE_LEN: usize = 64;

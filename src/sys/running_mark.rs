@@ -22,32 +22,32 @@ pub(crate) const RUNNING: &str = "thalweg.running";
 
 /// The marker file that shows that this process has the data directory open for writing.
 #[derive(Debug, Default)]
-pub(crate) struct RunningMark(Mutex<MarkState>);
+pub(crate) struct RunningMarker(Mutex<MarkerState>);
 
 #[derive(Debug, Default)]
-enum MarkState {
+enum MarkerState {
     #[default]
-    NotLeft,
-    Left(Arc<dyn Disk>, PathBuf),
+    NotCreated,
+    Created(Arc<dyn Disk>, PathBuf),
     /// The marker was removed and must not be created again. An I/O failure can set this state before the marker is
     /// first created.
-    Gone,
+    Removed,
 }
 
-impl RunningMark {
+impl RunningMarker {
     /// Creates the marker file in `dir`. All existing data in `dir` must already match the device or be covered by a
     /// marker that was trusted. Does nothing if the file system provides no identity that a later open could verify.
-    pub(crate) fn leave(&self, disk: &Arc<dyn Disk>, dir: &Path) {
+    pub(crate) fn create(&self, disk: &Arc<dyn Disk>, dir: &Path) {
         let mut state = self.0.lock();
-        if matches!(*state, MarkState::Gone) || disk.whereabouts(dir).is_none() {
+        if matches!(*state, MarkerState::Removed) || disk.cache_identity(dir).is_none() {
             return;
         }
         let path = dir.join(RUNNING);
-        let written = disk.open(&path, OpenMode::Create).and_then(|file| match whereabouts(&**disk, &path) {
+        let written = disk.open(&path, OpenMode::Create).and_then(|file| match marker_content(&**disk, &path) {
             Some(text) => file.write_at(text.as_bytes(), 0),
             None => Err(io::ErrorKind::Unsupported.into()),
         });
-        *state = MarkState::Left(Arc::clone(disk), path);
+        *state = MarkerState::Created(Arc::clone(disk), path);
         drop(state);
         if written.is_err() {
             self.remove();
@@ -56,7 +56,9 @@ impl RunningMark {
 
     /// Removes the marker file, on close or after an I/O failure. Later calls do nothing.
     pub(crate) fn remove(&self) {
-        let MarkState::Left(disk, path) = std::mem::replace(&mut *self.0.lock(), MarkState::Gone) else { return };
+        let MarkerState::Created(disk, path) = std::mem::replace(&mut *self.0.lock(), MarkerState::Removed) else {
+            return;
+        };
         // If the file cannot be deleted, truncate it so that it no longer matches.
         let removed = disk.remove_file(&path).or_else(|_| disk.open(&path, OpenMode::Create).map(drop));
         if let Err(error) = removed {
@@ -71,15 +73,15 @@ impl RunningMark {
         let mut content = [0; 1024]; // longer than any valid content
         let read = disk.open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0));
         let found = read.ok().and_then(|read| content.get(..read)).unwrap_or_default();
-        let is_as_it_was = whereabouts(disk, &path).is_some_and(|text| text.as_bytes() == found);
-        disk.remove_file(&path).is_ok() && is_as_it_was
+        let is_unchanged = marker_content(disk, &path).is_some_and(|text| text.as_bytes() == found);
+        disk.remove_file(&path).is_ok() && is_unchanged
     }
 }
 
 /// Returns the expected content of the marker file at `path`: the cache identities of its directory and of the file.
-fn whereabouts(disk: &dyn Disk, path: &Path) -> Option<String> {
-    let dir = disk.whereabouts(path.parent()?)?;
-    Some(format!("{dir}\n{}\n", disk.whereabouts(path)?))
+fn marker_content(disk: &dyn Disk, path: &Path) -> Option<String> {
+    let dir = disk.cache_identity(path.parent()?)?;
+    Some(format!("{dir}\n{}\n", disk.cache_identity(path)?))
 }
 
 #[cfg(test)]
@@ -90,11 +92,11 @@ mod tests {
     use super::*;
 
     /// Creates a directory with a marker file, or returns `None` if the file system provides no cache identity.
-    fn marked() -> Option<(tempfile::TempDir, RunningMark)> {
+    fn dir_with_marker() -> Option<(tempfile::TempDir, RunningMarker)> {
         let dir = tempfile::tempdir().unwrap();
-        let mark = RunningMark::default();
+        let mark = RunningMarker::default();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-        mark.leave(&disk, dir.path());
+        mark.create(&disk, dir.path());
         if !dir.path().join(RUNNING).exists() {
             println!("skipped: this file system provides no cache identity");
             return None;
@@ -103,25 +105,25 @@ mod tests {
     }
 
     fn take(dir: &Path) -> bool {
-        RunningMark::take(&RealDisk::default(), dir)
+        RunningMarker::take(&RealDisk::default(), dir)
     }
 
     #[test]
     fn marker_is_trusted_only_once() {
-        let Some((dir, _mark)) = marked() else { return };
+        let Some((dir, _mark)) = dir_with_marker() else { return };
         assert!(take(dir.path()));
         assert!(!take(dir.path()), "the first call should have deleted the marker");
     }
 
     #[test]
     fn removed_marker_is_not_trusted_or_recreated() {
-        let Some((dir, mark)) = marked() else { return };
+        let Some((dir, mark)) = dir_with_marker() else { return };
         mark.remove();
         assert!(!dir.path().join(RUNNING).exists() && !take(dir.path()));
         mark.remove();
-        let failed_before = RunningMark::default();
+        let failed_before = RunningMarker::default();
         failed_before.remove();
-        failed_before.leave(&(Arc::new(RealDisk::default()) as Arc<dyn Disk>), dir.path());
+        failed_before.create(&(Arc::new(RealDisk::default()) as Arc<dyn Disk>), dir.path());
         assert!(!dir.path().join(RUNNING).exists());
     }
 
@@ -129,7 +131,7 @@ mod tests {
     #[test]
     fn marker_with_any_changed_digit_is_not_trusted() {
         for at in 0.. {
-            let Some((dir, _mark)) = marked() else { return };
+            let Some((dir, _mark)) = dir_with_marker() else { return };
             let path = dir.path().join(RUNNING);
             let text = fs::read_to_string(&path).unwrap();
             let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
@@ -149,29 +151,29 @@ mod tests {
     /// the original's inode numbers.
     #[test]
     fn copied_marker_is_not_trusted() {
-        for in_its_place in [false, true] {
-            let Some((dir, _mark)) = marked() else { return };
+        for at_same_path in [false, true] {
+            let Some((dir, _mark)) = dir_with_marker() else { return };
             let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
             fs::create_dir(&data).unwrap();
-            RunningMark::default().leave(&(Arc::new(RealDisk::default()) as Arc<dyn Disk>), &data);
+            RunningMarker::default().create(&(Arc::new(RealDisk::default()) as Arc<dyn Disk>), &data);
             let text = fs::read(data.join(RUNNING)).unwrap();
             let times = fs::metadata(data.join(RUNNING)).unwrap().modified().unwrap();
-            if in_its_place {
+            if at_same_path {
                 fs::remove_dir_all(&data).unwrap();
             }
-            let copy = if in_its_place { data } else { copy };
+            let copy = if at_same_path { data } else { copy };
             fs::create_dir(&copy).unwrap();
             fs::write(copy.join(RUNNING), text).unwrap();
             fs::File::open(copy.join(RUNNING)).unwrap().set_modified(times).unwrap();
-            assert!(!take(&copy), "{in_its_place}");
+            assert!(!take(&copy), "{at_same_path}");
         }
     }
 
     #[test]
     fn marker_that_cannot_be_deleted_is_not_trusted() {
-        let Some((dir, _mark)) = marked() else { return };
+        let Some((dir, _mark)) = dir_with_marker() else { return };
         let disk = super::super::FaultyDisk::default();
         *disk.faults().next_remove.lock() = Some(io::ErrorKind::Other);
-        assert!(!RunningMark::take(&disk, dir.path()));
+        assert!(!RunningMarker::take(&disk, dir.path()));
     }
 }

@@ -6,13 +6,13 @@ use crate::sync::OnceLock;
 /// synchronized across cores. Returns `None` if there is no such counter or the kernel does not trust it.
 #[inline]
 pub(crate) fn ticks() -> Option<u64> {
-    static ARE_EVEN: OnceLock<bool> = OnceLock::new();
-    if *ARE_EVEN.get_or_init(are_even) { read() } else { None }
+    static IS_RELIABLE: OnceLock<bool> = OnceLock::new();
+    if *IS_RELIABLE.get_or_init(is_tsc_reliable) { read() } else { None }
 }
 
 /// Returns whether the kernel uses the TSC as its clock source, which it does only after checking that the cores agree.
 #[cold]
-fn are_even() -> bool {
+fn is_tsc_reliable() -> bool {
     let source = std::fs::read_to_string("/sys/devices/system/clocksource/clocksource0/current_clocksource");
     source.is_ok_and(|source| source.trim() == "tsc")
 }

@@ -22,7 +22,7 @@ use super::directory::report::RecoveryReport;
 use super::directory::topic_file::{TopicFile, TopicState};
 use super::topic::Topic;
 use super::topic_name::{check_portable_name, check_topic_name};
-use super::topics::{Changing, Deletion, MAX_PARTITIONS, Topics};
+use super::topics::{MAX_PARTITIONS, PendingDeletion, TopicAdminState, Topics};
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
@@ -30,22 +30,23 @@ use crate::sync::Arc;
 impl Topics {
     /// Creates a topic. The topic is durable when this returns.
     pub(crate) fn create(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
-        check_new(name, partitions, &config)?;
-        let changing = self.begin_change()?;
-        self.check_free(name, &changing)?;
-        let file = TopicFile { state: TopicState::Creating, id: Uuid::new_v4(), partitions, made: None, config };
-        let leftovers = self.place.leftovers(name, 0..partitions, None)?;
+        validate_new_topic(name, partitions, &config)?;
+        let admin = self.lock_admin()?;
+        self.check_name_is_available(name, &admin)?;
+        let file =
+            TopicFile { state: TopicState::Creating, id: Uuid::new_v4(), partitions, materialized: None, config };
+        let leftovers = self.layout.find_creation_leftovers(name, 0..partitions, None)?;
         let create = || {
-            self.place.write_topic_file(name, &file)?;
-            self.place.remove(&leftovers)?;
+            self.layout.write_topic_file(name, &file)?;
+            self.layout.remove_dirs(&leftovers)?;
             let name: Arc<str> = name.into();
-            let partitions = self.place.create_partitions(&name, &file, 0..partitions)?;
+            let partitions = self.layout.create_partitions(&name, &file, 0..partitions)?;
             let topic = Topic::new(name, file.id, file.config.clone(), partitions);
-            self.place.write_topic_file(&topic.name, &topic.file())?;
+            self.layout.write_topic_file(&topic.name, &topic.file())?;
             Ok(Arc::new(topic))
         };
         let topic = create().inspect_err(|_: &Error| {
-            let _ = self.place.take_back_creation(name, &file);
+            let _ = self.layout.roll_back_creation(name, &file);
         })?;
         self.publish(&topic.name, Some(&topic));
         Ok(topic)
@@ -54,21 +55,21 @@ impl Topics {
     /// Runs the validation of [`create`](Topics::create) without creating the topic.
     #[cfg(feature = "server")]
     pub(crate) fn check_creation(&self, name: &str, partitions: i32, config: &TopicConfig) -> Result<()> {
-        check_new(name, partitions, config)?;
-        self.check_free(name, &*self.begin_change()?)
+        validate_new_topic(name, partitions, config)?;
+        self.check_name_is_available(name, &*self.lock_admin()?)
     }
 
-    fn check_free(&self, name: &str, changing: &Changing) -> Result<()> {
+    fn check_name_is_available(&self, name: &str, admin: &TopicAdminState) -> Result<()> {
         let topics = self.by_name.read();
         if topics.get(name).is_some() || self.unreadable.contains_key(name) {
             return Err(Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() }));
         }
-        if let Some(deletion) = changing.deletions.get(name) {
+        if let Some(deletion) = admin.deletions.get(name) {
             let exists = || Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() });
             return Err(deletion.error.clone().unwrap_or_else(exists));
         }
-        if self.place.portable_names {
-            let others = changing.deletions.keys().chain(self.unreadable.keys()).map(|name| &**name);
+        if self.layout.portable_names {
+            let others = admin.deletions.keys().chain(self.unreadable.keys()).map(|name| &**name);
             check_portable_name(name, topics.names().chain(others))?;
         }
         if topics.collides(name) {
@@ -82,19 +83,19 @@ impl Topics {
     pub(crate) fn alter(&self, name: &str, config: TopicConfig) -> Result<Arc<Topic>> {
         config.check()?;
         config.check_codec()?;
-        let changing = self.begin_change()?;
-        let making = self.making.lock(); // the topic file also lists the materialized partitions, which must not change meanwhile
-        let former = self.get(name)?;
-        let topic = Arc::new(former.altered(Arc::new(config)));
-        self.place.write_topic_file(name, &topic.file()).inspect_err(|_| {
+        let admin = self.lock_admin()?;
+        let materialization = self.materialization.lock(); // the topic file also lists the materialized partitions, which must not change meanwhile
+        let previous = self.get(name)?;
+        let topic = Arc::new(previous.with_config(Arc::new(config)));
+        self.layout.write_topic_file(name, &topic.file()).inspect_err(|_| {
             // If this rollback also fails, the next open finds either the old or the new settings.
-            let _ = self.place.write_topic_file(name, &former.file());
+            let _ = self.layout.write_topic_file(name, &previous.file());
         })?;
         for partition in &topic.partitions {
             partition.alter(&topic.config);
         }
         self.publish(&topic.name, Some(&topic));
-        drop((making, changing));
+        drop((materialization, admin));
         for partition in &topic.partitions {
             partition.wake_waiters();
         }
@@ -103,24 +104,24 @@ impl Topics {
 
     /// Adds partitions to a topic until it has `count`. They are durable when this returns.
     pub(crate) fn create_partitions(&self, name: &str, count: i32) -> Result<Arc<Topic>> {
-        let mut changing = self.begin_change()?;
-        let former = self.get(name)?;
-        let file = former.file();
+        let mut admin = self.lock_admin()?;
+        let previous = self.get(name)?;
+        let file = previous.file();
         check_partition_count(count, file.partitions + 1)?;
         let added = file.partitions..count;
-        let leftovers = self.place.leftovers(name, added.clone(), Some(file.id))?;
+        let leftovers = self.layout.find_creation_leftovers(name, added.clone(), Some(file.id))?;
         let create = || {
             if !leftovers.is_empty() {
-                self.place.write_topic_file(name, &file)?; // a failed attempt may have left a topic file that includes them
-                self.place.remove(&leftovers)?;
+                self.layout.write_topic_file(name, &file)?; // a failed attempt may have left a topic file that includes them
+                self.layout.remove_dirs(&leftovers)?;
             }
-            let topic = former.grown(self.place.create_partitions(&former.name, &file, added)?);
-            self.place.write_topic_file(name, &topic.file())?;
+            let topic = previous.with_added_partitions(self.layout.create_partitions(&previous.name, &file, added)?);
+            self.layout.write_topic_file(name, &topic.file())?;
             Ok(Arc::new(topic))
         };
         let topic = create().inspect_err(|_: &Error| {
-            if self.place.take_back_growth(name, &file, count).is_err() {
-                changing.strays.entry(name.to_owned()).or_default().extend(file.partitions..count);
+            if self.layout.roll_back_added_partitions(name, &file, count).is_err() {
+                admin.strays.entry(name.to_owned()).or_default().extend(file.partitions..count);
             }
         })?;
         self.publish(&topic.name, Some(&topic));
@@ -135,27 +136,27 @@ impl Topics {
     ///
     /// After an error, the topic is either unchanged, or deleted with some files or state left. In the second case, its
     /// name stays reserved until another call or the next open completes the deletion.
-    pub(crate) fn delete(&self, name: &str, id: Option<Uuid>, forget: impl Fn(&str) -> Result<()>) -> Result<()> {
-        let mut changing = self.begin_change()?;
+    pub(crate) fn delete(&self, name: &str, id: Option<Uuid>, delete_state: impl Fn(&str) -> Result<()>) -> Result<()> {
+        let mut admin = self.lock_admin()?;
         if id.is_some() && id != Some(self.get(name)?.id()) {
             return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }));
         }
-        if changing.deletions.contains_key(name) {
-            return self.finish_deletion(&mut changing, name, &forget).map(drop);
+        if admin.deletions.contains_key(name) {
+            return self.finish_deletion(&mut admin, name, &delete_state).map(drop);
         }
         let topic = self.get(name)?;
-        self.check_no_foreign_logs(&topic, changing.strays.entry(name.to_owned()).or_default())?;
+        self.check_no_foreign_logs(&topic, admin.strays.entry(name.to_owned()).or_default())?;
         self.mark_deleted(&topic)?;
         self.publish(&topic.name, None);
         for partition in &topic.partitions {
             partition.delete();
         }
-        self.flusher().forget_deleted();
-        self.compaction.forget(&topic.name);
+        self.flusher().remove_deleted();
+        self.compaction.forget_topic(&topic.name);
         let file = TopicFile { state: TopicState::Deleting, ..topic.file() };
-        changing.deletions.insert(name.to_owned(), Deletion { file, error: None });
-        let outcome = self.finish_deletion(&mut changing, name, &forget);
-        drop(changing);
+        admin.deletions.insert(name.to_owned(), PendingDeletion { file, error: None });
+        let outcome = self.finish_deletion(&mut admin, name, &delete_state);
+        drop(admin);
         for partition in &topic.partitions {
             partition.wake_all();
         }
@@ -166,8 +167,8 @@ impl Topics {
     /// open would import them as a topic.
     fn check_no_foreign_logs(&self, topic: &Topic, strays: &mut BTreeSet<i32>) -> Result<()> {
         let file = topic.file();
-        self.place.find_strays(&topic.name, &file, strays)?;
-        let logs = self.place.foreign_logs(&topic.name, &file, strays)?;
+        self.layout.find_strays(&topic.name, &file, strays)?;
+        let logs = self.layout.foreign_logs(&topic.name, &file, strays)?;
         if logs.is_empty() {
             return Ok(());
         }
@@ -185,8 +186,8 @@ impl Topics {
     fn mark_deleted(&self, topic: &Topic) -> Result<()> {
         let live = topic.file();
         let deleting = TopicFile { state: TopicState::Deleting, ..live.clone() };
-        self.place.write_topic_file(&topic.name, &deleting).inspect_err(|_| {
-            if self.place.write_topic_file(&topic.name, &live).is_err() {
+        self.layout.write_topic_file(&topic.name, &deleting).inspect_err(|_| {
+            if self.layout.write_topic_file(&topic.name, &live).is_err() {
                 // The next open may find the topic either live or deleted, so no further append may be acknowledged.
                 let reason =
                     "a disk error left it unknown whether the topic is deleted: delete it again, or reopen the broker";
@@ -201,35 +202,35 @@ impl Topics {
     /// directories.
     fn finish_deletion(
         &self,
-        changing: &mut Changing,
+        admin: &mut TopicAdminState,
         name: &str,
-        forget: &impl Fn(&str) -> Result<()>,
+        delete_state: &impl Fn(&str) -> Result<()>,
     ) -> Result<Vec<String>> {
-        let Some(deletion) = changing.deletions.get_mut(name) else { return Ok(Vec::new()) };
-        let strays = changing.strays.entry(name.to_owned()).or_default();
-        let finished = self.place.clear_partitions(name, &deletion.file, strays).and_then(|cleared| {
+        let Some(deletion) = admin.deletions.get_mut(name) else { return Ok(Vec::new()) };
+        let strays = admin.strays.entry(name.to_owned()).or_default();
+        let finished = self.layout.rename_deleted_partitions(name, &deletion.file, strays).and_then(|cleared| {
             // Do this before removing the topic file, which is the only record that this state still has to be deleted.
-            forget(name)?;
-            self.place.remove_topic_file(name)?;
+            delete_state(name)?;
+            self.layout.remove_topic_file(name)?;
             Ok(cleared)
         });
         let cleared = finished.inspect_err(|error| deletion.error = Some(error.clone()))?;
-        changing.deletions.remove(name);
+        admin.deletions.remove(name);
         if strays.is_empty() {
-            changing.strays.remove(name);
+            admin.strays.remove(name);
         }
         for dir in cleared.iter().filter_map(|(_, dir)| dir.as_ref()) {
-            let _ = self.place.disk.remove_dir(dir); // the next open removes any remains
+            let _ = self.layout.disk.remove_dir(dir); // the next open removes any remains
         }
-        Ok(cleared.into_iter().map(|(former, _)| former).collect())
+        Ok(cleared.into_iter().map(|(previous, _)| previous).collect())
     }
 
     /// Completes the deletions that the previous process left unfinished, and adds the results to `report`.
-    pub(crate) fn finish_deletions(&self, forget: impl Fn(&str) -> Result<()>, report: &mut RecoveryReport) {
-        let mut changing = self.changing.lock();
-        let names: Vec<_> = changing.deletions.keys().cloned().collect();
+    pub(crate) fn finish_deletions(&self, delete_state: impl Fn(&str) -> Result<()>, report: &mut RecoveryReport) {
+        let mut admin = self.admin.lock();
+        let names: Vec<_> = admin.deletions.keys().cloned().collect();
         for name in names {
-            match self.finish_deletion(&mut changing, &name, &forget) {
+            match self.finish_deletion(&mut admin, &name, &delete_state) {
                 Ok(removed) => report.removed.extend(removed),
                 Err(error) => report.failed.push(error),
             }
@@ -237,18 +238,18 @@ impl Topics {
     }
 
     /// Takes the lock that serializes topic changes and backups. Fails with `Closed` after shutdown.
-    pub(super) fn begin_change(&self) -> Result<impl std::ops::DerefMut<Target = Changing> + '_> {
-        let changing = self.changing.lock();
-        if changing.closed { Err(Error::new(ErrorKind::Closed)) } else { Ok(changing) }
+    pub(super) fn lock_admin(&self) -> Result<impl std::ops::DerefMut<Target = TopicAdminState> + '_> {
+        let admin = self.admin.lock();
+        if admin.closed { Err(Error::new(ErrorKind::Closed)) } else { Ok(admin) }
     }
 }
 
 pub(super) fn check_partition_count(count: i32, min: i32) -> Result<()> {
-    let is_possible = (min..=MAX_PARTITIONS).contains(&count);
-    if is_possible { Ok(()) } else { Err(Error::new(ErrorKind::InvalidPartitions { requested: count })) }
+    let is_valid = (min..=MAX_PARTITIONS).contains(&count);
+    if is_valid { Ok(()) } else { Err(Error::new(ErrorKind::InvalidPartitions { requested: count })) }
 }
 
-fn check_new(name: &str, partitions: i32, config: &TopicConfig) -> Result<()> {
+fn validate_new_topic(name: &str, partitions: i32, config: &TopicConfig) -> Result<()> {
     check_topic_name(name)?;
     check_partition_count(partitions, 1)?;
     config.check()?;

@@ -2,12 +2,12 @@
 
 use super::topic_name::is_internal;
 use super::topics::Topics;
-use crate::config::mistakes;
+use crate::config::typo_distance;
 use crate::error::ErrorKind;
 use crate::sync::Arc;
 
 /// Maximum number of suggested names.
-const COUNT_MAX: usize = 3;
+const SUGGESTIONS_MAX: usize = 3;
 
 /// Maximum number of missing topics that are logged per subscription.
 const MISSING_MAX: usize = 10;
@@ -15,23 +15,27 @@ const MISSING_MAX: usize = 10;
 impl Topics {
     /// Logs a warning for each subscribed topic that does not exist. This is not an error, because it may be created
     /// later.
-    pub(crate) fn tell_missing(&self, names: &[Arc<str>]) {
+    pub(crate) fn warn_about_missing(&self, names: &[Arc<str>]) {
         let is_missing = |name: &&Arc<str>| {
             self.get(name).is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }))
         };
         for name in names.iter().filter(is_missing).take(MISSING_MAX) {
-            tracing::warn!(topic = &**name, "subscribed to topic {name}, which does not exist{}", self.near(name));
+            tracing::warn!(
+                topic = &**name,
+                "subscribed to topic {name}, which does not exist{}",
+                self.suggest_similar(name)
+            );
         }
     }
 
     /// Returns a message suffix that suggests topics with names similar to `name`, or an empty string if there are
     /// none. It compares `name` with every topic.
-    pub(crate) fn near(&self, name: &str) -> String {
+    pub(crate) fn suggest_similar(&self, name: &str) -> String {
         let all = self.all();
         let others = all.iter().map(|topic| &**topic.name()).filter(|other| !is_internal(other));
-        let mut near: Vec<_> = others.filter_map(|other| Some((mistakes(name, other)?, other))).collect();
-        near.sort_unstable();
-        let names: Vec<_> = near.iter().take(COUNT_MAX).map(|(_, other)| *other).collect();
+        let mut similar: Vec<_> = others.filter_map(|other| Some((typo_distance(name, other)?, other))).collect();
+        similar.sort_unstable();
+        let names: Vec<_> = similar.iter().take(SUGGESTIONS_MAX).map(|(_, other)| *other).collect();
         if names.is_empty() { String::new() } else { format!(" (similar topics: {})", names.join(", ")) }
     }
 }

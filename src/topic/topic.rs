@@ -36,25 +36,29 @@ impl Topic {
     }
 
     /// Returns a new snapshot of this topic with different settings.
-    pub(super) fn altered(&self, config: Arc<TopicConfig>) -> Self {
+    pub(super) fn with_config(&self, config: Arc<TopicConfig>) -> Self {
         Topic::new(Arc::clone(&self.name), self.id, config, self.partitions.clone())
     }
 
     /// Returns a new snapshot of this topic with the partitions `added` appended.
-    pub(super) fn grown(&self, added: Vec<Arc<Partition>>) -> Self {
+    pub(super) fn with_added_partitions(&self, added: Vec<Arc<Partition>>) -> Self {
         let partitions = self.partitions.iter().cloned().chain(added).collect();
         Topic::new(Arc::clone(&self.name), self.id, Arc::clone(&self.config), partitions)
     }
 
     /// Returns the topic file that describes this topic.
     pub(super) fn file(&self) -> TopicFile {
-        let made = self.partitions.iter().filter(|partition| partition.is_made());
-        let are_all = self.partitions.iter().all(|partition| partition.is_made());
+        let materialized = self.partitions.iter().filter(|partition| partition.is_materialized());
+        let all_materialized = self.partitions.iter().all(|partition| partition.is_materialized());
         TopicFile {
             state: TopicState::Live,
             id: self.id,
             partitions: self.partition_count(),
-            made: if are_all { None } else { Some(made.map(|partition| partition.name().partition()).collect()) },
+            materialized: if all_materialized {
+                None
+            } else {
+                Some(materialized.map(|partition| partition.name().partition()).collect())
+            },
             config: TopicConfig::clone(&self.config),
         }
     }
@@ -117,20 +121,20 @@ impl Topic {
 #[cold]
 pub(crate) fn no_partition(topic: &str, number: i32, count: i32) -> Error {
     let kind = ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: Some(number) };
-    Error::new(kind).caused_by(Has(count))
+    Error::new(kind).caused_by(PartitionCountHint(count))
 }
 
 /// The source of an unknown-partition error, which states the topic's partition count.
 #[derive(Debug)]
-struct Has(i32);
+struct PartitionCountHint(i32);
 
-impl fmt::Display for Has {
+impl fmt::Display for PartitionCountHint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the topic's partition count is {}, and partitions are numbered from 0", self.0)
     }
 }
 
-impl StdError for Has {}
+impl StdError for PartitionCountHint {}
 
 /// A snapshot of a topic's identity and settings.
 #[derive(Clone, Debug)]

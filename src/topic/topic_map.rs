@@ -15,7 +15,7 @@ pub(super) struct TopicMap {
     /// The topic name for each topic id.
     by_id: HashMap<Uuid, Arc<str>>,
     /// The number of topics with each normalized metric name, for names that contain `.` or `_`.
-    in_metrics: HashMap<String, usize>,
+    metric_name_counts: HashMap<String, usize>,
 }
 
 impl TopicMap {
@@ -41,40 +41,40 @@ impl TopicMap {
     ///
     /// The rule is that of Kafka's `Topic.hasCollision`.
     pub(super) fn collides(&self, name: &str) -> bool {
-        name_in_metrics(name).is_some_and(|name| self.in_metrics.contains_key(&name))
+        metric_name(name).is_some_and(|name| self.metric_name_counts.contains_key(&name))
     }
 
     /// Inserts or replaces a topic, and returns the previous topic with its name.
     pub(super) fn insert(&mut self, topic: Arc<Topic>) -> Option<Arc<Topic>> {
         let name = Arc::clone(topic.name());
         self.by_id.insert(topic.id(), Arc::clone(&name));
-        let former = self.topics.insert(Arc::clone(&name), topic);
-        if former.is_none()
-            && let Some(name) = name_in_metrics(&name)
+        let previous = self.topics.insert(Arc::clone(&name), topic);
+        if previous.is_none()
+            && let Some(name) = metric_name(&name)
         {
-            *self.in_metrics.entry(name).or_default() += 1;
+            *self.metric_name_counts.entry(name).or_default() += 1;
         }
-        former
+        previous
     }
 
     /// Removes and returns the topic with this name.
     pub(super) fn remove(&mut self, name: &str) -> Option<Arc<Topic>> {
-        let former = self.topics.remove(name)?;
-        self.by_id.remove(&former.id());
-        if let Some(name) = name_in_metrics(name)
-            && let Some(count) = self.in_metrics.get_mut(&name)
+        let previous = self.topics.remove(name)?;
+        self.by_id.remove(&previous.id());
+        if let Some(name) = metric_name(name)
+            && let Some(count) = self.metric_name_counts.get_mut(&name)
         {
             *count -= 1; // cannot underflow, because `insert` counted it
             if *count == 0 {
-                self.in_metrics.remove(&name);
+                self.metric_name_counts.remove(&name);
             }
         }
-        Some(former)
+        Some(previous)
     }
 }
 
 /// Returns the name that Kafka uses for a topic in metrics, or `None` if it cannot collide with another topic's.
-fn name_in_metrics(name: &str) -> Option<String> {
+fn metric_name(name: &str) -> Option<String> {
     name.contains(['.', '_']).then(|| name.replace('.', "_"))
 }
 

@@ -36,12 +36,12 @@ pub(crate) const SCHEDULE_PARTITIONS: i32 = 256;
 
 /// Returns whether this is an internal topic, which only the broker writes to.
 pub(crate) fn is_internal(topic: &str) -> bool {
-    holds_state(topic) || topic == SCHEDULE_TOPIC
+    stores_broker_state(topic) || topic == SCHEDULE_TOPIC
 }
 
 /// Returns whether the topic stores broker state instead of application records. Such a topic may use the space that is
 /// reserved for a full disk.
-pub(crate) fn holds_state(topic: &str) -> bool {
+pub(crate) fn stores_broker_state(topic: &str) -> bool {
     is_compacted(topic) || topic == SHARE_STATE_TOPIC
 }
 
@@ -52,13 +52,13 @@ fn is_compacted(topic: &str) -> bool {
 
 /// Returns whether this is a topic that only a Kafka broker can use, if Kafka wrote it: cluster metadata, tiered
 /// storage metadata, or transaction state.
-pub(crate) fn is_kafkas_own_topic(name: &str) -> bool {
+pub(crate) fn is_kafka_internal_topic(name: &str) -> bool {
     ["__cluster_metadata", TRANSACTION_STATE_TOPIC, "__remote_log_metadata"].contains(&name)
 }
 
 /// Returns the settings for a topic that was imported or has lost its topic file. Retention is unlimited until the user
 /// changes it.
-pub(crate) fn settings_of_unknown(topic: &str) -> TopicConfig {
+pub(crate) fn imported_topic_config(topic: &str) -> TopicConfig {
     let policy = if is_compacted(topic) { CleanupPolicy::Compact } else { CleanupPolicy::Delete };
     TopicConfig::new().cleanup_policy(policy).retention(None)
 }
@@ -85,7 +85,7 @@ pub(crate) fn check_topic_name(name: &str) -> Result<()> {
 /// equals `name`.
 ///
 /// Windows reserves its device names in every directory and with any extension.
-pub(super) fn check_portable_name<'a>(name: &str, mut there: impl Iterator<Item = &'a str>) -> Result<()> {
+pub(super) fn check_portable_name<'a>(name: &str, mut existing: impl Iterator<Item = &'a str>) -> Result<()> {
     let device = name.split('.').next().unwrap_or_default().to_ascii_lowercase();
     let has_number = |name: &str| name.len() == 4 && name.ends_with(|last: char| ('1'..='9').contains(&last));
     let is_port = (device.starts_with("com") || device.starts_with("lpt")) && has_number(&device);
@@ -96,7 +96,7 @@ pub(super) fn check_portable_name<'a>(name: &str, mut there: impl Iterator<Item 
     } else if !is_internal(name) && is_internal(&name.to_ascii_lowercase()) {
         // Internal topics are created on demand, and would then use this topic's files.
         "it differs only in case from the name of an internal topic, and Windows and macOS ignore case"
-    } else if there.any(|other| other.eq_ignore_ascii_case(name)) {
+    } else if existing.any(|other| other.eq_ignore_ascii_case(name)) {
         "it differs only in case from the name of an existing topic, and Windows and macOS ignore case"
     } else {
         return Ok(());
@@ -116,7 +116,7 @@ pub(super) fn deleted_dir_name(partition: &TopicPartition, unique: Uuid) -> Stri
 
 /// Returns whether this is the name of a deleted partition's directory, from thalweg or Kafka.
 pub(super) fn is_deleted_dir(name: &str) -> bool {
-    is_set_aside(name, "-delete")
+    has_unique_suffix(name, "-delete")
 }
 
 /// Returns the topic name, which may be truncated, and the partition number in the name of a deleted partition's directory.
@@ -125,12 +125,12 @@ pub(super) fn deleted_partition(name: &str) -> Option<(&str, i32)> {
 }
 
 /// Returns whether this is the name of one of Kafka's `-future` or `-stray` directories, which thalweg ignores.
-pub(super) fn is_kafkas_own_dir(name: &str) -> bool {
-    is_set_aside(name, "-future") || is_set_aside(name, "-stray")
+pub(super) fn is_kafka_future_or_stray_dir(name: &str) -> bool {
+    has_unique_suffix(name, "-future") || has_unique_suffix(name, "-stray")
 }
 
 /// Returns whether `name` has the form `<topic>-<partition>.<32 hex><suffix>`.
-fn is_set_aside(name: &str, suffix: &str) -> bool {
+fn has_unique_suffix(name: &str, suffix: &str) -> bool {
     name.strip_suffix(suffix).and_then(|name| name.rsplit_once('.')).is_some_and(|(partition, unique)| {
         let is_unique = unique.len() == 32 && unique.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_unique && parse_partition_dir(partition).is_some()
@@ -197,10 +197,10 @@ mod tests {
         let long = deleted_dir_name(&TopicPartition::new("x".repeat(249), 9999), unique);
         assert_eq!(long.len(), 255);
         for name in [&name, &long] {
-            assert!(is_deleted_dir(name) && !is_kafkas_own_dir(name), "{name}");
+            assert!(is_deleted_dir(name) && !is_kafka_future_or_stray_dir(name), "{name}");
         }
         for suffix in ["-future", "-stray"] {
-            assert!(is_kafkas_own_dir(&name.replace("-delete", suffix)), "{suffix}");
+            assert!(is_kafka_future_or_stray_dir(&name.replace("-delete", suffix)), "{suffix}");
         }
         for name in
             ["t-0-delete", "t-0.0f-delete", "t.00112233445566778899aabbccddeeff-delete", "t-0.x-delete", "-delete"]

@@ -3,18 +3,18 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use super::background::clock_jump::ClockWatch;
-use super::background::compaction::Compaction;
+use super::background::clock_jump::ClockJumpDetector;
+use super::background::compaction::CompactionManager;
 use super::background::flusher::Flusher;
-use super::directory::layout::TopicPlace;
-use super::directory::load::Opening;
+use super::directory::layout::DirectoryLayout;
+use super::directory::load::TopicLoader;
 use super::directory::report::RecoveryReport;
 use super::directory::topic_file::TopicFile;
 use super::partition::Partition;
 use super::topic::Topic;
 use super::topic_map::TopicMap;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{LeftBy, Log, Removed};
+use crate::log::{LastShutdown, Log, RetentionStats};
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{SyncMethod, SyncStats};
 use crate::types::{Timestamp, TopicPartition};
@@ -26,18 +26,18 @@ pub const MAX_PARTITIONS: i32 = 10_000;
 /// The registry of all topics in a data directory.
 #[derive(Debug)]
 pub(crate) struct Topics {
-    pub(super) place: TopicPlace,
-    pub(super) compaction: Compaction,
-    clock_watch: ClockWatch,
+    pub(super) layout: DirectoryLayout,
+    pub(super) compaction: CompactionManager,
+    clock_jump_detector: ClockJumpDetector,
     pub(super) by_name: RwLock<TopicMap>,
     /// The errors of topics whose topic file could not be read. These topics cannot be used, and their names cannot be
     /// reused.
     pub(super) unreadable: HashMap<String, Error>,
     /// Held while a topic is created, altered or deleted, and during a backup.
-    pub(super) changing: Mutex<Changing>,
+    pub(super) admin: Mutex<TopicAdminState>,
     /// Held while a partition is materialized on demand. It is separate from `admin`, which can be held for a long
     /// time. If both are needed, `admin` is locked first.
-    pub(super) making: Mutex<Making>,
+    pub(super) materialization: Mutex<MaterializationState>,
     /// The number of changes to `by_name`, incremented after each. A stale value is equivalent to reading just before
     /// the change.
     version: AtomicU64,
@@ -47,11 +47,11 @@ pub(crate) struct Topics {
 
 /// The state that topic creation, alteration and deletion share.
 #[derive(Debug, Default)]
-pub(super) struct Changing {
+pub(super) struct TopicAdminState {
     /// Set at shutdown, after which all changes fail.
     pub(super) closed: bool,
     /// Deleted topics whose cleanup is unfinished, by name. Their names cannot be reused yet.
-    pub(super) deletions: HashMap<String, Deletion>,
+    pub(super) deletions: HashMap<String, PendingDeletion>,
     /// For each topic name, the numbers of directories that may exist but are not its partitions. They were found at
     /// open or left by a failed rollback. They are tracked here so that topic changes need not list the data directory.
     pub(super) strays: HashMap<String, BTreeSet<i32>>,
@@ -59,12 +59,12 @@ pub(super) struct Changing {
 
 /// The state of on-demand partition creation.
 #[derive(Debug, Default)]
-pub(super) struct Making {
+pub(super) struct MaterializationState {
     /// Set at shutdown, after which no partition can be materialized.
     closed: bool,
 }
 
-impl Making {
+impl MaterializationState {
     pub(super) fn check_open(&self) -> Result<()> {
         if self.closed { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
@@ -72,7 +72,7 @@ impl Making {
 
 /// A topic deletion that is committed but whose cleanup is unfinished.
 #[derive(Clone, Debug)]
-pub(super) struct Deletion {
+pub(super) struct PendingDeletion {
     pub(super) file: TopicFile,
     /// The error of the last cleanup attempt, or `None` if there has been none.
     pub(super) error: Option<Error>,
@@ -84,19 +84,24 @@ impl Topics {
     ///
     /// Topics with an interrupted deletion are not visible, but their names stay reserved until
     /// [`finish_deletions`](Topics::finish_deletions).
-    pub(crate) fn open(place: TopicPlace, compaction: Compaction, left_by: LeftBy) -> Result<(Self, RecoveryReport)> {
-        let Opening { topics, unreadable, deletions, strays, mut report, .. } = Opening::run(&place, left_by)?;
-        let (clock_watch, damaged) = ClockWatch::open(&place.dir, &place.disk, &*place.clock);
+    pub(crate) fn open(
+        layout: DirectoryLayout,
+        compaction: CompactionManager,
+        previous_exit: LastShutdown,
+    ) -> Result<(Self, RecoveryReport)> {
+        let TopicLoader { topics, unreadable, deletions, strays, mut report, .. } =
+            TopicLoader::run(&layout, previous_exit)?;
+        let (clock_jump_detector, damaged) = ClockJumpDetector::open(&layout.dir, &layout.disk, &*layout.clock);
         // The clock file is not always synced, so corruption is only worth reporting after a clean shutdown.
-        report.damaged_files.extend(damaged.filter(|_| left_by == LeftBy::Close));
+        report.damaged_files.extend(damaged.filter(|_| previous_exit == LastShutdown::Close));
         let topics = Topics {
-            clock_watch,
-            place,
+            clock_jump_detector,
+            layout,
             compaction,
             by_name: RwLock::new(topics),
             unreadable,
-            changing: Mutex::new(Changing { closed: false, deletions, strays }),
-            making: Mutex::default(),
+            admin: Mutex::new(TopicAdminState { closed: false, deletions, strays }),
+            materialization: Mutex::default(),
             version: AtomicU64::new(0),
             waiters: Waiters::default(),
         };
@@ -123,7 +128,7 @@ impl Topics {
     /// Returns the path of the data directory.
     #[cfg(feature = "server")]
     pub(crate) fn dir(&self) -> &std::path::Path {
-        &self.place.dir
+        &self.layout.dir
     }
 
     /// Returns whether all topic files could be read. If not, a topic that is missing from the registry may still
@@ -158,17 +163,17 @@ impl Topics {
     /// Inserts or replaces the topic with this name, or removes it if `topic` is `None`. Then increments the version
     /// and wakes the waiters.
     pub(super) fn publish(&self, name: &str, topic: Option<&Arc<Topic>>) {
-        let former = match topic {
+        let previous = match topic {
             Some(topic) => self.by_name.write().insert(Arc::clone(topic)),
             None => self.by_name.write().remove(name),
         };
-        if let Some(former) = former {
-            former.supersede();
+        if let Some(previous) = previous {
+            previous.supersede();
         }
         let version = self.version.fetch_add(1, Ordering::AcqRel) + 1;
         if let Some(topic) = topic {
             for partition in &topic.partitions {
-                partition.note_there(version);
+                partition.mark_published(version);
             }
         }
         self.waiters.wake_all();
@@ -176,11 +181,11 @@ impl Topics {
 
     /// Applies the retention settings to all partitions, and continues after a failure. Returns the total removed and
     /// the first error.
-    pub(crate) fn enforce_retention(&self) -> (Removed, Result<()>) {
-        let (mut removed, mut outcome) = (Removed::default(), Ok(()));
+    pub(crate) fn enforce_retention(&self) -> (RetentionStats, Result<()>) {
+        let (mut removed, mut outcome) = (RetentionStats::default(), Ok(()));
         self.expiry_time(); // passes the current expiry time to the logs
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
-            match self.guarded(partition, || partition.enforce_retention(true)) {
+            match self.catch_partition_panic(partition, || partition.enforce_retention(true)) {
                 Ok(some) => {
                     removed.segments += some.segments;
                     removed.bytes += some.bytes;
@@ -197,103 +202,103 @@ impl Topics {
     /// Checks for a jump of the wall clock, and returns the time at which ages are measured. Also passes that time to
     /// the logs.
     pub(crate) fn expiry_time(&self) -> Timestamp {
-        let expiry_time = self.clock_watch.check(&*self.place.clock).expiry_time;
-        self.place.usage.set_expiry_time(expiry_time);
+        let expiry_time = self.clock_jump_detector.check(&*self.layout.clock).expiry_time;
+        self.layout.usage.set_expiry_time(expiry_time);
         expiry_time
     }
 
     /// Returns the wall time of a recent clock jump that restarts the retention of committed offsets, if there was one.
     pub(crate) fn clock_jumped_at(&self) -> Option<Timestamp> {
-        let state = self.clock_watch.check(&*self.place.clock);
-        self.place.usage.set_expiry_time(state.expiry_time);
-        state.renewal
+        let state = self.clock_jump_detector.check(&*self.layout.clock);
+        self.layout.usage.set_expiry_time(state.expiry_time);
+        state.offset_retention_restart
     }
 
     /// Returns the number of consumer positions that were reset because they were past the log end.
     pub(crate) fn positions_above_end(&self) -> u64 {
-        self.place.fetch_limits.positions_above_end.load(Ordering::Relaxed)
+        self.layout.fetch_limits.positions_above_end.load(Ordering::Relaxed)
     }
 
     /// Returns the service that wakes waiters at their deadlines, or `None` if there is no timer thread.
     pub(crate) fn deadlines(&self) -> Option<&Arc<Deadlines>> {
-        self.place.fetch_limits.deadlines.as_ref()
+        self.layout.fetch_limits.deadlines.as_ref()
     }
 
     /// Removes the running marker and prevents any further file from being opened, because the directory is about to be
     /// unlocked.
     pub(crate) fn close_files(&self) {
-        self.place.open_files.running.remove();
-        self.place.open_files.close();
+        self.layout.open_files.running.remove();
+        self.layout.open_files.close();
     }
 
     /// Returns the queue for background flushes and combined syncs.
     pub(crate) fn flusher(&self) -> &Flusher {
-        &self.place.flusher
+        &self.layout.flusher
     }
 
     /// Returns the method for syncing several files together, and the reason if it is not io_uring.
     pub(crate) fn sync_method(&self) -> Option<(SyncMethod, Option<&std::io::Error>)> {
-        self.place.disk.sync_method()
+        self.layout.disk.sync_method()
     }
 
     /// Returns the statistics of sync durations.
     pub(crate) fn sync_stats(&self) -> SyncStats {
-        self.place.open_files.sync_times.stats()
+        self.layout.open_files.sync_times.stats()
     }
 
     /// Returns whether fetches can be expected to borrow from memory maps. Otherwise they may copy, which takes memory
     /// and can block.
     #[cfg(feature = "server")]
     pub(crate) fn reads_from_maps(&self) -> bool {
-        self.place.open_files.reads_from_maps()
+        self.layout.open_files.reads_from_maps()
     }
 
     /// Returns the number of files that are currently open for writing.
     pub(crate) fn open_handles(&self) -> usize {
-        self.place.open_files.handles.len()
+        self.layout.open_files.handles.len()
     }
 
     /// Checks that the data directory has not been replaced. If it has, all further writes fail with that reason.
-    pub(crate) fn look_after_directory(&self) {
-        let _ = self.place.disk.confirm();
+    pub(crate) fn check_directory_not_replaced(&self) {
+        let _ = self.layout.disk.check_ownership();
     }
 
     /// Runs the periodic maintenance of every partition. Failures are retried by the next call.
-    pub(crate) fn tick(&self) {
-        let _ = self.place.reserve.take_back(); // refill the reserve, in case disk space has been freed
+    pub(crate) fn run_maintenance(&self) {
+        let _ = self.layout.reserve.reacquire(); // refill the reserve, in case disk space has been freed
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
-            let _ = self.guarded(partition, || partition.tick());
+            let _ = self.catch_partition_panic(partition, || partition.run_maintenance());
         }
     }
 
     /// Returns the partitions with data that a killed process wrote and that may not have reached the device.
-    pub(crate) fn with_inherited(&self) -> Vec<Arc<Partition>> {
-        let has_inherited = |partition: &&Arc<Partition>| partition.log().is_ok_and(Log::has_inherited);
-        self.all().iter().flat_map(|topic| &topic.partitions).filter(has_inherited).cloned().collect()
+    pub(crate) fn partitions_with_unverified_tail(&self) -> Vec<Arc<Partition>> {
+        let has_unverified_tail = |partition: &&Arc<Partition>| partition.log().is_ok_and(Log::has_unverified_tail);
+        self.all().iter().flat_map(|topic| &topic.partitions).filter(has_unverified_tail).cloned().collect()
     }
 
     /// Syncs the data that a killed process left unsynced in `partition`.
-    pub(crate) fn settle_inherited(&self, partition: &Arc<Partition>) {
-        let _ = self.guarded(partition, || partition.settle_inherited()); // the partition's users get any error
+    pub(crate) fn sync_unverified_tail(&self, partition: &Arc<Partition>) {
+        let _ = self.catch_partition_panic(partition, || partition.sync_unverified_tail()); // the partition's users get any error
     }
 
     /// Removes from every partition the idempotent producers that have been idle for at least `idle_max`.
     pub(crate) fn expire_producers(&self, idle_max: Duration) {
         let expiry_time = self.expiry_time();
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
-            let _ = self.guarded(partition, || partition.expire_producers(expiry_time, idle_max));
+            let _ = self.catch_partition_panic(partition, || partition.expire_producers(expiry_time, idle_max));
         }
     }
 
     /// Closes every partition, and rejects further topic changes. Continues after a failure, and returns the first
     /// error.
     pub(crate) fn close(&self) -> Result<()> {
-        self.changing.lock().closed = true;
-        self.making.lock().closed = true;
+        self.admin.lock().closed = true;
+        self.materialization.lock().closed = true;
         let topics = self.all();
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let ends = partitions.clone().filter_map(|partition| Some((Arc::clone(partition), partition.log_end().ok()?)));
-        self.flusher().committer.sync_to(&ends.collect::<Vec<_>>()); // closing each partition reports the same errors
+        self.flusher().sync_thread.sync_to(&ends.collect::<Vec<_>>()); // closing each partition reports the same errors
         let outcome = partitions.map(|partition| partition.close()).fold(Ok(()), Result::and);
         self.waiters.wake_all();
         outcome
@@ -301,8 +306,8 @@ impl Topics {
 
     /// Runs background work for one partition. A panic fails that partition, so that it rejects appends, and is
     /// returned as an error.
-    pub(super) fn guarded<T>(&self, partition: &Partition, run: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.flusher().committer.panics.catch("partition maintenance", run).unwrap_or_else(|| {
+    pub(super) fn catch_partition_panic<T>(&self, partition: &Partition, run: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.flusher().sync_thread.panics.catch("partition maintenance", run).unwrap_or_else(|| {
             let reason = "background maintenance panicked, so the partition rejects appends; reopen the broker";
             partition.fail(reason);
             Err(Error::storage(reason).in_partition(partition.name()))

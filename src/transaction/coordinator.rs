@@ -4,18 +4,18 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::acknowledged::AcknowledgedRanges;
-use super::entry::Entry;
+use super::entry::TransactionEntry;
 use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::Coordinator;
+use crate::group::GroupCoordinator;
 use crate::primitive::STRING_LEN_MAX;
 use crate::record::ProducerEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock};
 use crate::topic::Topics;
 use crate::types::TopicPartition;
-use crate::wait::{Task, Timer};
+use crate::wait::{Timer, TimerTask};
 
 /// The interval between checks for expired transactional ids, as in Kafka.
 pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
@@ -25,59 +25,63 @@ pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 pub(crate) struct TransactionCoordinator {
     pub(super) topics: Arc<Topics>,
     /// The group coordinator. It is set after the groups are loaded, which happens after transaction recovery.
-    pub(super) groups: OnceLock<Arc<Coordinator>>,
+    pub(super) groups: OnceLock<Arc<GroupCoordinator>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) timer: Arc<Timer>,
     /// The value of `transaction.max.timeout.ms`.
     pub(super) timeout_max: Duration,
     /// The value of `transactional.id.expiration.ms`.
-    pub(super) idle_max: Duration,
-    pub(super) entries: Mutex<HashMap<String, Arc<Entry>>>,
+    pub(super) id_expiration: Duration,
+    pub(super) entries: Mutex<HashMap<String, Arc<TransactionEntry>>>,
     /// The partitions of `__transaction_state` that could not be replayed. Their transactional ids fail with the stored
     /// error.
-    pub(super) failed: HashMap<i32, Error>,
+    pub(super) failed_partitions: HashMap<i32, Error>,
     /// A commit holds this lock for reading and a backup holds it for writing, so the two never overlap.
-    pub(super) committing: RwLock<()>,
+    pub(super) commit_lock: RwLock<()>,
 }
 
 impl TransactionCoordinator {
     /// Initializes a producer for the transactional id `id`, like Kafka's `InitProducerId`. Fences the previous
     /// producer and ends its transaction. The new epoch is durable on return.
     ///
-    /// `known_as` is the current id and epoch of a producer that only wants to bump its epoch. Waits until `deadline`
+    /// `current_producer` is the current id and epoch of a producer that only wants to bump its epoch. Waits until `deadline`
     /// for other operations on the same transactional id.
     pub(crate) fn init(
         &self,
         id: &str,
         timeout: Duration,
-        known_as: Option<ProducerEpoch>,
+        current_producer: Option<ProducerEpoch>,
         new_producer_id: impl Fn() -> Result<i64>,
         deadline: Option<Instant>,
     ) -> Result<ProducerEpoch> {
         let timeout_ms = i32::try_from(timeout.as_millis()).ok().filter(|ms| 0 < *ms && timeout <= self.timeout_max);
         let timeout_ms = timeout_ms.ok_or_else(|| Error::new(ErrorKind::InvalidTransactionTimeout))?;
-        let entry = self.entry(id).or_else(|_| self.make_entry(id, &new_producer_id))?;
-        let turn = entry.take_turn(deadline)?;
+        let entry = self.entry(id).or_else(|_| self.create_entry(id, &new_producer_id))?;
+        let operation = entry.begin_operation(deadline)?;
         {
-            let known = turn.lock();
-            let present = known.metadata.producer;
-            if known.metadata.state == TransactionState::Dead {
-                return Err(turn.concurrent()); // the id has just expired; a retry recreates it
+            let guard = operation.lock();
+            let current = guard.metadata.producer;
+            if guard.metadata.state == TransactionState::Dead {
+                return Err(operation.concurrent_error()); // the id has just expired; a retry recreates it
             }
-            if 0 <= present.epoch && ![None, Some(present), known.metadata.former].contains(&known_as) {
+            if 0 <= current.epoch
+                && ![None, Some(current), guard.metadata.previous_producer].contains(&current_producer)
+            {
                 return Err(Error::new(ErrorKind::ProducerFenced { transactional_id: id.to_owned() }));
             }
         }
-        self.take_away(&turn, known_as, deadline).inspect_err(|_| self.try_later(&turn))?;
-        let present = turn.lock().metadata.producer;
-        let producer = match present.epoch.saturating_add(1) {
+        self.force_end(&operation, current_producer, deadline).inspect_err(|_| self.schedule_retry(&operation))?;
+        let current = operation.lock().metadata.producer;
+        let producer = match current.epoch.saturating_add(1) {
             i16::MAX => ProducerEpoch { id: new_producer_id()?, epoch: 0 }, // the last epoch is reserved for fencing
-            epoch => ProducerEpoch { epoch, ..present },
+            epoch => ProducerEpoch { epoch, ..current },
         };
         let empty = TransactionMetadata::empty(producer, timeout_ms, self.clock.now());
         // Remember the old epoch: if the response is lost, the producer retries with it.
-        turn.record(&mut turn.lock(), |metadata| *metadata = TransactionMetadata { former: known_as, ..empty })?;
-        turn.sync().map(|()| producer)
+        operation.update(&mut operation.lock(), |metadata| {
+            *metadata = TransactionMetadata { previous_producer: current_producer, ..empty }
+        })?;
+        operation.sync().map(|()| producer)
     }
 
     /// Adds partitions to the producer's transaction. The first partition starts the transaction. Does not wait for a
@@ -96,8 +100,8 @@ impl TransactionCoordinator {
         is_resumable: bool,
     ) -> Result<()> {
         let entry = self.entry(id)?;
-        let mut known = entry.lock_for(producer)?;
-        if partitions.iter().all(|partition| known.metadata.partitions.contains(partition)) {
+        let mut guard = entry.lock_for(producer)?;
+        if partitions.iter().all(|partition| guard.metadata.partitions.contains(partition)) {
             return Ok(());
         }
         // A failed log cannot take a marker. The transaction could then never end, and the id could never start
@@ -105,21 +109,21 @@ impl TransactionCoordinator {
         for partition in partitions.iter().filter_map(|name| self.topics.partition(name).ok()) {
             partition.log()?.check_failure()?;
         }
-        let begins = known.metadata.state != TransactionState::Ongoing;
-        let mut grown = TransactionMetadata { state: TransactionState::Ongoing, ..known.metadata.clone() };
+        let is_first = guard.metadata.state != TransactionState::Ongoing;
+        let mut grown = TransactionMetadata { state: TransactionState::Ongoing, ..guard.metadata.clone() };
         grown.partitions.extend(partitions.iter().cloned());
-        entry.check_room(&grown)?;
-        entry.record(&mut known, |metadata| {
+        entry.check_record_size(&grown)?;
+        entry.update(&mut guard, |metadata| {
             metadata.partitions = grown.partitions;
-            if begins {
-                (metadata.state, metadata.began) = (TransactionState::Ongoing, metadata.updated);
-                metadata.former = None;
+            if is_first {
+                (metadata.state, metadata.start_time) = (TransactionState::Ongoing, metadata.update_time);
+                metadata.previous_producer = None;
                 metadata.acknowledged = is_resumable.then(AcknowledgedRanges::default);
             }
         })?;
-        if begins {
-            let due = self.clock.instant() + Duration::from_millis(known.metadata.timeout_ms.unsigned_abs().into());
-            known.due = Some(due);
+        if is_first {
+            let due = self.clock.instant() + Duration::from_millis(guard.metadata.timeout_ms.unsigned_abs().into());
+            guard.due = Some(due);
             self.timer.wake_at(self, due);
         }
         Ok(())
@@ -127,7 +131,7 @@ impl TransactionCoordinator {
 
     /// Checks that `partition` is in the producer's transaction, and calls `append` under the id's lock so that the
     /// transaction cannot end meanwhile. `append` must not sync or wake waiters.
-    pub(crate) fn within<T>(
+    pub(crate) fn append_in_transaction<T>(
         &self,
         id: &str,
         producer: ProducerEpoch,
@@ -135,8 +139,8 @@ impl TransactionCoordinator {
         append: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
         let entry = self.entry(id)?;
-        let known = entry.lock_for(producer)?;
-        if !known.metadata.partitions.contains(partition) {
+        let guard = entry.lock_for(producer)?;
+        if !guard.metadata.partitions.contains(partition) {
             return Err(Error::new(ErrorKind::InvalidTxnState { producer_id: producer.id }).in_partition(partition));
         }
         append()
@@ -145,8 +149,8 @@ impl TransactionCoordinator {
     /// Schedules a background abort of the open transaction, if any, of a producer that was dropped or closed.
     pub(crate) fn abandon(&self, id: &str, producer: ProducerEpoch) {
         let Ok(entry) = self.entry(id) else { return };
-        if let Ok(mut known) = entry.lock_for(producer)
-            && let Some(due) = &mut known.due
+        if let Ok(mut guard) = entry.lock_for(producer)
+            && let Some(due) = &mut guard.due
         {
             *due = self.clock.instant();
             self.timer.wake_at(self, *due);
@@ -157,43 +161,44 @@ impl TransactionCoordinator {
     /// syncs these records.
     pub(crate) fn close(&self) {
         self.run(self.clock.instant());
-        for entry in self.all() {
+        for entry in self.all_entries() {
             let producer = entry.lock().metadata.producer;
-            if let Ok(mut known) = entry.lock_for(producer)
-                && 0 < known.unrecorded_acks
+            if let Ok(mut guard) = entry.lock_for(producer)
+                && 0 < guard.unrecorded_acks
             {
-                let _ = entry.record(&mut known, |_| {}); // on failure the acknowledged ranges lag, which is allowed
+                let _ = entry.update(&mut guard, |_| {}); // on failure the acknowledged ranges lag, which is allowed
             }
         }
     }
 
     /// Blocks commits until the returned guard is dropped. Otherwise a backup could contain a commit in only some
     /// partitions.
-    pub(crate) fn hold_commits(&self) -> impl Sized + '_ {
-        self.committing.write()
+    pub(crate) fn block_commits(&self) -> impl Sized + '_ {
+        self.commit_lock.write()
     }
 
-    pub(super) fn entry(&self, id: &str) -> Result<Arc<Entry>> {
+    pub(super) fn entry(&self, id: &str) -> Result<Arc<TransactionEntry>> {
         let unknown = || Error::new(ErrorKind::InvalidProducerIdMapping { transactional_id: id.to_owned() });
         self.entries.lock().get(id).cloned().ok_or_else(unknown)
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<Entry>> {
+    pub(super) fn all_entries(&self) -> Vec<Arc<TransactionEntry>> {
         self.entries.lock().values().cloned().collect()
     }
 
-    fn make_entry(&self, id: &str, new_producer_id: impl Fn() -> Result<i64>) -> Result<Arc<Entry>> {
+    fn create_entry(&self, id: &str, new_producer_id: impl Fn() -> Result<i64>) -> Result<Arc<TransactionEntry>> {
         if id.is_empty() || STRING_LEN_MAX < id.len() {
             let reason =
                 format!("transactional.id must be 1 to {STRING_LEN_MAX} bytes long, but has {} bytes", id.len());
             return Err(Error::illegal_argument(reason));
         }
         let log = state_log::partition_of(&self.topics, id)?;
-        if let Some(error) = self.failed.get(&log.name().partition()) {
+        if let Some(error) = self.failed_partitions.get(&log.name().partition()) {
             return Err(error.clone());
         }
-        let nobody = ProducerEpoch { id: new_producer_id()?, epoch: -1 };
-        let entry = Entry::new(id.to_owned(), log, TransactionMetadata::empty(nobody, 0, self.clock.now()));
+        let uninitialized = ProducerEpoch { id: new_producer_id()?, epoch: -1 };
+        let entry =
+            TransactionEntry::new(id.to_owned(), log, TransactionMetadata::empty(uninitialized, 0, self.clock.now()));
         self.timer.wake_at(self, self.clock.instant() + EXPIRY_INTERVAL);
         Ok(Arc::clone(self.entries.lock().entry(id.to_owned()).or_insert(entry)))
     }
@@ -209,7 +214,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let coordinator = &broker.engine().transactions;
-        let init = |known_as| coordinator.init("id", Duration::from_secs(60), known_as, || Ok(1), None);
+        let init = |current_producer| coordinator.init("id", Duration::from_secs(60), current_producer, || Ok(1), None);
         let producer = init(None).unwrap();
         let long: Vec<_> = (0..4000).map(|number| TopicPartition::new(format!("{number:0249}"), 0)).collect();
         coordinator.add("id", producer, &long).unwrap();

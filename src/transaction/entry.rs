@@ -13,68 +13,74 @@ use crate::types::Offset;
 
 /// One `transactional.id`, with its state and its lock.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct TransactionEntry {
     id: String,
     /// The partition of `__transaction_state` that stores the id's records.
     log: Arc<Partition>,
-    known: Mutex<Known>,
-    turn_ended: Condvar,
+    state: Mutex<TransactionEntryState>,
+    operation_ended: Condvar,
 }
 
 /// The mutable state of a `transactional.id`, protected by the id's lock.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct TransactionEntryState {
     pub(super) metadata: TransactionMetadata,
     /// The deadline at which the coordinator ends the transaction itself. `None` if no transaction is open.
     pub(super) due: Option<Instant>,
     /// The number of acknowledgements in `metadata` that are not yet in a state record.
     pub(super) unrecorded_acks: usize,
     /// The offset after the id's latest state record.
-    recorded: Offset,
-    is_taken: bool,
+    last_record_end: Offset,
+    in_operation: bool,
 }
 
 /// A guard for an exclusive operation on a transactional id that spans several syncs. It does not hold the id's lock.
 /// While it exists, nothing can be added to the transaction.
-pub(super) struct Turn<'a> {
-    entry: &'a Entry,
+pub(super) struct ExclusiveOperation<'a> {
+    entry: &'a TransactionEntry,
     /// The partitions that the operation has synced. Their waiters are woken when the guard is dropped.
     synced: RefCell<Vec<Arc<Partition>>>,
 }
 
-impl Entry {
+impl TransactionEntry {
     pub(super) fn new(id: String, log: Arc<Partition>, metadata: TransactionMetadata) -> Arc<Self> {
-        let recorded = log.log_end().unwrap_or(0);
-        let known = Mutex::new(Known { metadata, due: None, unrecorded_acks: 0, recorded, is_taken: false });
-        Arc::new(Entry { id, log, known, turn_ended: Condvar::new() })
+        let last_record_end = log.log_end().unwrap_or(0);
+        let state = Mutex::new(TransactionEntryState {
+            metadata,
+            due: None,
+            unrecorded_acks: 0,
+            last_record_end,
+            in_operation: false,
+        });
+        Arc::new(TransactionEntry { id, log, state, operation_ended: Condvar::new() })
     }
 
     pub(super) fn id(&self) -> &str {
         &self.id
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
+    pub(super) fn lock(&self) -> MutexGuard<'_, TransactionEntryState> {
+        self.state.lock()
     }
 
     /// Locks the id so that `producer` can add to its transaction. Fails if the producer is fenced, or if an exclusive
     /// operation or a prepared commit or abort is in progress.
-    pub(super) fn lock_for(&self, producer: ProducerEpoch) -> Result<MutexGuard<'_, Known>> {
-        let known = self.lock();
-        self.check(&known, producer)?;
-        if known.is_taken || known.metadata.state.is_prepared() { Err(self.concurrent()) } else { Ok(known) }
+    pub(super) fn lock_for(&self, producer: ProducerEpoch) -> Result<MutexGuard<'_, TransactionEntryState>> {
+        let state = self.lock();
+        self.check_producer(&state, producer)?;
+        if state.in_operation || state.metadata.state.is_prepared() { Err(self.concurrent_error()) } else { Ok(state) }
     }
 
     /// Fails unless `producer` is the current producer id and epoch of this transactional id.
-    pub(super) fn check(&self, known: &Known, producer: ProducerEpoch) -> Result<()> {
-        let present = known.metadata.producer;
-        let kind = if known.metadata.former == Some(producer) {
+    pub(super) fn check_producer(&self, state: &TransactionEntryState, producer: ProducerEpoch) -> Result<()> {
+        let current = state.metadata.producer;
+        let kind = if state.metadata.previous_producer == Some(producer) {
             let reason =
                 "it was open for longer than transaction.timeout.ms, or its records may not have survived a restart";
             ErrorKind::TransactionAbortable { reason }
-        } else if producer.id != present.id || known.metadata.state == TransactionState::Dead {
+        } else if producer.id != current.id || state.metadata.state == TransactionState::Dead {
             ErrorKind::InvalidProducerIdMapping { transactional_id: self.id.clone() }
-        } else if producer.epoch != present.epoch || !(0..i16::MAX).contains(&producer.epoch) {
+        } else if producer.epoch != current.epoch || !(0..i16::MAX).contains(&producer.epoch) {
             ErrorKind::ProducerFenced { transactional_id: self.id.clone() }
         } else {
             return Ok(());
@@ -84,29 +90,33 @@ impl Entry {
 
     /// Starts an exclusive operation. Waits for the current one to finish until `deadline`, or without limit if that is
     /// `None`.
-    pub(super) fn take_turn(&self, deadline: Option<Instant>) -> Result<Turn<'_>> {
-        let mut known = self.lock();
-        while known.is_taken {
+    pub(super) fn begin_operation(&self, deadline: Option<Instant>) -> Result<ExclusiveOperation<'_>> {
+        let mut state = self.lock();
+        while state.in_operation {
             match deadline {
-                None => self.turn_ended.wait(&mut known),
-                Some(deadline) if self.turn_ended.wait_until(&mut known, deadline).timed_out() => {
-                    return Err(self.concurrent());
+                None => self.operation_ended.wait(&mut state),
+                Some(deadline) if self.operation_ended.wait_until(&mut state, deadline).timed_out() => {
+                    return Err(self.concurrent_error());
                 }
                 Some(_) => {}
             }
         }
-        known.is_taken = true;
-        Ok(Turn { entry: self, synced: RefCell::default() })
+        state.in_operation = true;
+        Ok(ExclusiveOperation { entry: self, synced: RefCell::default() })
     }
 
     /// Fails if the transaction has so many partitions that its state record would exceed the maximum batch size.
-    pub(super) fn check_room(&self, metadata: &TransactionMetadata) -> Result<()> {
-        state_log::check_room(&self.log, &self.id, metadata)
+    pub(super) fn check_record_size(&self, metadata: &TransactionMetadata) -> Result<()> {
+        state_log::check_record_size(&self.log, &self.id, metadata)
     }
 
     /// Applies `change` to the metadata: appends the state record first, and then updates memory.
-    pub(super) fn record(&self, known: &mut Known, change: impl FnOnce(&mut TransactionMetadata)) -> Result<()> {
-        known.metadata = self.append(known, change)?;
+    pub(super) fn update(
+        &self,
+        state: &mut TransactionEntryState,
+        change: impl FnOnce(&mut TransactionMetadata),
+    ) -> Result<()> {
+        state.metadata = self.append(state, change)?;
         Ok(())
     }
 
@@ -114,48 +124,48 @@ impl Entry {
     /// memory.
     pub(super) fn append(
         &self,
-        known: &mut Known,
+        state: &mut TransactionEntryState,
         change: impl FnOnce(&mut TransactionMetadata),
     ) -> Result<TransactionMetadata> {
-        let mut changed = TransactionMetadata { updated: self.log.clock().now(), ..known.metadata.clone() };
+        let mut changed = TransactionMetadata { update_time: self.log.clock().now(), ..state.metadata.clone() };
         change(&mut changed);
         let value = (changed.state != TransactionState::Dead).then_some(&changed);
-        known.recorded = state_log::append(&self.log, &self.id, value)?;
-        known.unrecorded_acks = 0;
+        state.last_record_end = state_log::append(&self.log, &self.id, value)?;
+        state.unrecorded_acks = 0;
         Ok(changed)
     }
 
     /// Syncs the id's state records. The caller must not hold a lock.
     pub(super) fn sync(&self) -> Result<()> {
-        let recorded = self.lock().recorded;
-        self.log.sync_to_then(recorded, Partition::after_sync_under_lock)
+        let last_record_end = self.lock().last_record_end;
+        self.log.sync_to_then(last_record_end, Partition::after_sync_under_lock)
     }
 
-    pub(super) fn concurrent(&self) -> Error {
+    pub(super) fn concurrent_error(&self) -> Error {
         Error::new(ErrorKind::ConcurrentTransactions { transactional_id: self.id.clone() })
     }
 }
 
-impl Turn<'_> {
+impl ExclusiveOperation<'_> {
     /// Defers waking the waiters of `partition` until the guard is dropped. Their callbacks may start a backup, which
     /// waits for commits.
-    pub(super) fn wake_afterwards(&self, partition: &Arc<Partition>) {
+    pub(super) fn defer_wake(&self, partition: &Arc<Partition>) {
         self.synced.borrow_mut().push(Arc::clone(partition));
     }
 }
 
-impl std::ops::Deref for Turn<'_> {
-    type Target = Entry;
+impl std::ops::Deref for ExclusiveOperation<'_> {
+    type Target = TransactionEntry;
 
-    fn deref(&self) -> &Entry {
+    fn deref(&self) -> &TransactionEntry {
         self.entry
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ExclusiveOperation<'_> {
     fn drop(&mut self) {
-        self.lock().is_taken = false;
-        self.turn_ended.notify_all();
+        self.lock().in_operation = false;
+        self.operation_ended.notify_all();
         self.synced.get_mut().iter().for_each(|partition| partition.wake_waiters());
     }
 }

@@ -52,7 +52,7 @@ pub(crate) struct TransactionMetadata {
     pub(crate) producer: ProducerEpoch,
     /// The previous id and epoch of a producer whose epoch was bumped without another producer taking over. That
     /// producer may still reinitialize. Kafka's value has no field for this, so it is stored in a record header.
-    pub(super) former: Option<ProducerEpoch>,
+    pub(super) previous_producer: Option<ProducerEpoch>,
     /// `Some` if the open transaction belongs to a remote producer, and so outlives the process. Stored in a record
     /// header.
     pub(super) acknowledged: Option<AcknowledgedRanges>,
@@ -60,24 +60,24 @@ pub(crate) struct TransactionMetadata {
     pub(crate) state: TransactionState,
     /// The partitions that need a marker.
     pub(crate) partitions: BTreeSet<TopicPartition>,
-    pub(crate) updated: Timestamp,
+    pub(crate) update_time: Timestamp,
     /// The start time of the latest transaction, or -1 before the first.
-    pub(crate) began: Timestamp,
+    pub(crate) start_time: Timestamp,
 }
 
 impl TransactionMetadata {
     /// Creates the metadata of a producer that has not started a transaction.
-    pub(super) fn empty(producer: ProducerEpoch, timeout_ms: i32, updated: Timestamp) -> Self {
+    pub(super) fn empty(producer: ProducerEpoch, timeout_ms: i32, update_time: Timestamp) -> Self {
         let (state, partitions) = (TransactionState::Empty, BTreeSet::new());
         TransactionMetadata {
             producer,
-            former: None,
+            previous_producer: None,
             acknowledged: None,
             timeout_ms,
             state,
             partitions,
-            updated,
-            began: -1,
+            update_time,
+            start_time: -1,
         }
     }
 
@@ -110,8 +110,8 @@ impl TransactionMetadata {
             writer.array_count(numbers.len())?;
             numbers.into_iter().for_each(|number| writer.i32(number));
         }
-        writer.i64(self.updated);
-        writer.i64(self.began);
+        writer.i64(self.update_time);
+        writer.i64(self.start_time);
         Ok(value)
     }
 
@@ -133,30 +133,30 @@ impl TransactionMetadata {
             }
             reader.end_of_struct(|_, _| Ok(()))?;
         }
-        let (updated, began) = (reader.i64()?, reader.i64()?);
+        let (update_time, start_time) = (reader.i64()?, reader.i64()?);
         let state = TransactionState::ALL.into_iter().find(|state| *state as i8 == code);
         Ok(state.map(|state| TransactionMetadata {
             producer,
-            former: None,
+            previous_producer: None,
             acknowledged: None,
             timeout_ms,
             state,
             partitions,
-            updated,
-            began,
+            update_time,
+            start_time,
         }))
     }
 }
 
-/// The name of the header that holds [`former`](TransactionMetadata::former) as i64 producer id and i16 epoch. Kafka
+/// The name of the header that holds [`previous_producer`](TransactionMetadata::previous_producer) as i64 producer id and i16 epoch. Kafka
 /// ignores headers in this topic.
-pub(super) const FORMER: &str = "thalweg.former";
+pub(super) const PREVIOUS_PRODUCER_HEADER: &str = "thalweg.former";
 
-pub(super) fn encode_former(former: ProducerEpoch) -> Vec<u8> {
+pub(super) fn encode_previous_producer(former: ProducerEpoch) -> Vec<u8> {
     [&former.id.to_be_bytes()[..], &former.epoch.to_be_bytes()].concat()
 }
 
-pub(super) fn decode_former(header: &[u8]) -> Option<ProducerEpoch> {
+pub(super) fn decode_previous_producer(header: &[u8]) -> Option<ProducerEpoch> {
     let mut reader = Reader::new(header);
     Some(ProducerEpoch { id: reader.i64().ok()?, epoch: reader.i16().ok()? })
 }

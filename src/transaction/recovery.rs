@@ -14,15 +14,15 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use super::completion::mark;
+use super::completion::append_marker;
 use super::coordinator::TransactionCoordinator;
-use super::entry::Entry;
+use super::entry::TransactionEntry;
 use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::Coordinator;
+use crate::group::GroupCoordinator;
 use crate::record::ProducerEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 use crate::topic::{Partition, TRANSACTION_STATE_TOPIC, Topics};
@@ -51,15 +51,15 @@ impl TransactionCoordinator {
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
             timeout_max: settings.get_transaction_max_timeout(),
-            idle_max: settings.get_transactional_id_expiration(),
+            id_expiration: settings.get_transactional_id_expiration(),
             entries: Mutex::default(),
-            failed: HashMap::new(),
-            committing: RwLock::default(),
+            failed_partitions: HashMap::new(),
+            commit_lock: RwLock::default(),
         };
         match topics.get(TRANSACTION_STATE_TOPIC) {
             Ok(topic) => {
                 topic.partitions().iter().try_for_each(|partition| coordinator.replay(partition))?;
-                coordinator.recover(coordinator.failed.is_empty(), is_backup)?;
+                coordinator.recover(coordinator.failed_partitions.is_empty(), is_backup)?;
             }
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
             Err(_) => coordinator.recover(false, is_backup)?,
@@ -69,7 +69,7 @@ impl TransactionCoordinator {
 
     /// Finishes startup after the groups are loaded. From now on, `groups` is notified when transactions end, and the
     /// timer enforces transaction timeouts.
-    pub(crate) fn begin(self: &Arc<Self>, groups: &Arc<Coordinator>) {
+    pub(crate) fn start(self: &Arc<Self>, groups: &Arc<GroupCoordinator>) {
         self.groups.get_or_init(|| Arc::clone(groups));
         let task: Weak<Self> = Arc::downgrade(self);
         self.timer.add(task);
@@ -89,25 +89,28 @@ impl TransactionCoordinator {
     }
 
     fn open_producers(&self, can_commit: bool) -> impl Iterator<Item = i64> {
-        self.all().into_iter().filter_map(move |entry| {
-            let known = entry.lock();
-            let is_open = known.metadata.state == TransactionState::Ongoing;
-            (is_open && known.metadata.former.is_none() == can_commit).then_some(known.metadata.producer.id)
+        self.all_entries().into_iter().filter_map(move |entry| {
+            let guard = entry.lock();
+            let is_open = guard.metadata.state == TransactionState::Ongoing;
+            (is_open && guard.metadata.previous_producer.is_none() == can_commit).then_some(guard.metadata.producer.id)
         })
     }
 
     fn replay(&mut self, partition: &Arc<Partition>) -> Result<()> {
         match state_log::replay(partition) {
-            Ok(known) => {
-                for (id, metadata) in known.into_iter().filter(|(_, metadata)| metadata.state != TransactionState::Dead)
+            Ok(replayed) => {
+                for (id, metadata) in
+                    replayed.into_iter().filter(|(_, metadata)| metadata.state != TransactionState::Dead)
                 {
-                    self.entries.get_mut().insert(id.clone(), Entry::new(id, Arc::clone(partition), metadata));
+                    self.entries
+                        .get_mut()
+                        .insert(id.clone(), TransactionEntry::new(id, Arc::clone(partition), metadata));
                 }
             }
             Err(error) if partition.log().is_ok() && matches!(error.kind(), ErrorKind::Io { .. }) => return Err(error),
             Err(error) => {
-                not_ended(&error);
-                self.failed.insert(partition.name().partition(), error);
+                log_recovery_failure(&error);
+                self.failed_partitions.insert(partition.name().partition(), error);
             }
         }
         Ok(())
@@ -115,26 +118,29 @@ impl TransactionCoordinator {
 
     /// Ends or resumes every transaction. `is_state_complete` means that all of `__transaction_state` was replayed, so
     /// an open transaction without a transactional id cannot have been prepared and is safe to abort.
-    fn recover(&self, knows_all: bool, is_backup: bool) -> Result<()> {
-        let (entries, now) = (self.all(), self.clock.instant());
+    fn recover(&self, is_state_complete: bool, is_backup: bool) -> Result<()> {
+        let (entries, now) = (self.all_entries(), self.clock.instant());
         let by_producer = entries.iter().map(|entry| (entry.lock().metadata.producer.id, &**entry)).collect();
         for topic in self.topics.all() {
-            topic.partitions().iter().try_for_each(|partition| find_open(partition, &by_producer, knows_all))?;
+            topic
+                .partitions()
+                .iter()
+                .try_for_each(|partition| recover_open_transactions(partition, &by_producer, is_state_complete))?;
         }
         for entry in &entries {
-            let mut known = entry.lock();
-            if known.metadata.state == TransactionState::Ongoing {
-                let time_left = if is_backup { None } else { self.time_left(entry.id(), &known.metadata)? };
+            let mut guard = entry.lock();
+            if guard.metadata.state == TransactionState::Ongoing {
+                let time_left = if is_backup { None } else { self.time_left(entry.id(), &guard.metadata)? };
                 if time_left.is_none() {
                     // This makes the producer's commit fail even if the abort cannot be recorded yet.
-                    known.metadata.former = Some(known.metadata.producer);
+                    guard.metadata.previous_producer = Some(guard.metadata.producer);
                 }
-                known.due = Some(now + time_left.unwrap_or_default());
-            } else if known.metadata.state.is_prepared() {
-                known.due = Some(now);
+                guard.due = Some(now + time_left.unwrap_or_default());
+            } else if guard.metadata.state.is_prepared() {
+                guard.due = Some(now);
             }
-            drop(known);
-            self.end_if_due(entry, now).unwrap_or_else(|error| not_ended(&error));
+            drop(guard);
+            self.end_if_due(entry, now).unwrap_or_else(|error| log_recovery_failure(&error));
         }
         Ok(())
     }
@@ -148,7 +154,7 @@ impl TransactionCoordinator {
             );
             return Ok(None);
         }
-        let age_ms = self.clock.now().saturating_sub(open.began).max(0); // the wall clock may have been set back
+        let age_ms = self.clock.now().saturating_sub(open.start_time).max(0); // the wall clock may have been set back
         let left_ms = i64::from(open.timeout_ms).saturating_sub(age_ms);
         Ok((0 < left_ms).then(|| Duration::from_millis(left_ms.unsigned_abs())))
     }
@@ -156,18 +162,23 @@ impl TransactionCoordinator {
 
 /// Adds each open transaction of a partition to the state of its transactional id. Aborts open transactions that belong
 /// to no id, if the replayed state is complete.
-fn find_open(partition: &Arc<Partition>, by_producer: &HashMap<i64, &Entry>, knows_all: bool) -> Result<()> {
+fn recover_open_transactions(
+    partition: &Arc<Partition>,
+    by_producer: &HashMap<i64, &TransactionEntry>,
+    is_state_complete: bool,
+) -> Result<()> {
     let Ok(log) = partition.log() else { return Ok(()) }; // the partition is offline, so it has no readers or writers
     let producers = match log.producers(partition.clock().now()) {
         Err(error) if !error.is_retriable() => {
-            not_ended(&log.fail(error)); // else a later commit marker would also commit the undetected records
+            log_recovery_failure(&log.fail(error)); // else a later commit marker would also commit the undetected records
             return Ok(());
         }
         producers => producers?,
     };
     for (id, state) in producers {
         let entry = by_producer.get(&id);
-        let Some(first) = state.transaction_start.filter(|first| entry.is_some() || log.is_written_here(*first)) else {
+        let Some(first) = state.transaction_start.filter(|first| entry.is_some() || log.is_local_transaction(*first))
+        else {
             continue;
         };
         log.resume_transaction(id, first);
@@ -187,15 +198,15 @@ fn find_open(partition: &Arc<Partition>, by_producer: &HashMap<i64, &Entry>, kno
                 continue;
             }
         }
-        if knows_all || entry.is_some() {
-            let marked = mark(partition, ProducerEpoch { id, epoch: state.epoch }, false);
-            marked.and_then(|end| partition.sync_to(end)).unwrap_or_else(|error| not_ended(&error));
+        if is_state_complete || entry.is_some() {
+            let marked = append_marker(partition, ProducerEpoch { id, epoch: state.epoch }, false);
+            marked.and_then(|end| partition.sync_to(end)).unwrap_or_else(|error| log_recovery_failure(&error));
         }
     }
     Ok(())
 }
 
-fn not_ended(error: &Error) {
+fn log_recovery_failure(error: &Error) {
     tracing::error!(
         "transaction recovery failed, so transactions may stay open and block read_committed consumers: {error}"
     );

@@ -19,7 +19,7 @@ fn open(disk: &SimulatedDisk, dir: &Path) -> Broker {
     disk.open_broker(dir, config.offsets_topic_durability(Durability::Os)).unwrap()
 }
 
-fn first(topic: &str) -> TopicPartition {
+fn partition_zero(topic: &str) -> TopicPartition {
     TopicPartition::new(topic, 0)
 }
 
@@ -31,26 +31,26 @@ fn begin(broker: &Broker, durability: Durability) -> ProducerEpoch {
     let (transactions, groups) = (&broker.engine().transactions, &broker.engine().coordinator);
     let producer = transactions.init("id", TIMEOUT, None, || Ok(1), None).unwrap();
     let offsets = groups.offsets_partition("g").unwrap().name().clone();
-    transactions.add_durably("id", producer, &[first("t"), offsets]).unwrap();
+    transactions.add_durably("id", producer, &[partition_zero("t"), offsets]).unwrap();
     producer
 }
 
 fn produce(broker: &Broker, producer: ProducerEpoch, sequence: i32) {
-    let (transactions, partition) = (&broker.engine().transactions, broker.partition(&first("t")).unwrap());
+    let (transactions, partition) = (&broker.engine().transactions, broker.partition(&partition_zero("t")).unwrap());
     let mut batch = BatchBuilder::new();
     batch.set_producer(producer.id, producer.epoch, sequence);
     batch.set_transactional(true);
     batch.push(0, None, Some(format!("record {sequence}").as_bytes()), std::iter::empty());
     let append = || partition.append(batch.finish(Compression::None, None).unwrap(), Durability::Fsync, true);
-    let end = transactions.within("id", producer, partition.name(), append).unwrap().end;
+    let end = transactions.append_in_transaction("id", producer, partition.name(), append).unwrap().end;
     partition.sync_to(end).unwrap();
     transactions.acknowledge("id", producer, &partition, end);
 }
 
 fn send_offset(broker: &Broker, producer: ProducerEpoch, offset: Offset) {
-    let (groups, offsets) = (&broker.engine().coordinator, [(first("input"), offset.into())]);
+    let (groups, offsets) = (&broker.engine().coordinator, [(partition_zero("input"), offset.into())]);
     let partition = groups.offsets_partition("g").unwrap();
-    let commit = TransactionalCommit { group: "g", member: None, may_be_nameless: true, offsets: &offsets };
+    let commit = TransactionalCommit { group: "g", member: None, allows_missing_member: true, offsets: &offsets };
     let end = groups.commit_in_transaction(producer, &partition, &commit).unwrap().unwrap();
     partition.sync_to(end).unwrap();
     broker.engine().transactions.acknowledge("id", producer, &partition, end);
@@ -61,7 +61,7 @@ fn commit(broker: &Broker, producer: ProducerEpoch) -> Result<()> {
 }
 
 fn committed_offset(broker: &Broker) -> Option<Offset> {
-    broker.engine().coordinator.committed("g", &[first("input")]).unwrap().remove(0).map(|at| at.offset())
+    broker.engine().coordinator.committed("g", &[partition_zero("input")]).unwrap().remove(0).map(|at| at.offset())
 }
 
 fn state(broker: &Broker) -> TransactionState {
@@ -86,7 +86,7 @@ fn transaction_survives_a_power_cut_at_every_operation_in_every_mode() {
                 let data = after.path().join("data");
                 disk.cut(&cut).write(dir.path(), &data).unwrap();
                 let broker = open(&SimulatedDisk::new(), &data);
-                let partition = broker.partition(&first("t")).unwrap();
+                let partition = broker.partition(&partition_zero("t")).unwrap();
                 let records = partition.log_end().unwrap();
                 assert!(acknowledged.iter().filter(|when| **when <= at).count() as Offset <= records, "{cut:?}");
                 assert_eq!((partition.last_stable_offset().unwrap(), committed_offset(&broker)), (0, None));
@@ -143,7 +143,7 @@ fn recreated_topic_does_not_abort_and_a_later_plain_commit_wins() {
     let producer = begin(&broker, Durability::Fsync);
     produce(&broker, producer, 0);
     send_offset(&broker, producer, 5);
-    broker.alter_group_offsets("g", &[(first("input"), 3.into())]).unwrap();
+    broker.alter_group_offsets("g", &[(partition_zero("input"), 3.into())]).unwrap();
     broker.delete_topic("t").unwrap();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     broker.close().unwrap();

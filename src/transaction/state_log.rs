@@ -4,7 +4,8 @@ use std::collections::HashMap;
 
 use super::acknowledged::{ACKNOWLEDGED, AcknowledgedRanges};
 use super::record::{
-    FORMER, TransactionMetadata, TransactionState, decode_former, decode_key, encode_former, encode_key,
+    PREVIOUS_PRODUCER_HEADER, TransactionMetadata, TransactionState, decode_key, decode_previous_producer, encode_key,
+    encode_previous_producer,
 };
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
@@ -37,11 +38,13 @@ pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&Tra
     };
     let key = encode_key(id).map_err(|why| unwritable(&why))?;
     let value = metadata.map(TransactionMetadata::encode).transpose().map_err(|why| unwritable(&why))?;
-    let former = metadata.and_then(|metadata| metadata.former).map(encode_former);
-    let room = batch_len_max(partition)?.saturating_sub(OVERHEAD_MAX + id.len() + value.as_ref().map_or(0, Vec::len));
+    let former = metadata.and_then(|metadata| metadata.previous_producer).map(encode_previous_producer);
+    let header_capacity =
+        batch_len_max(partition)?.saturating_sub(OVERHEAD_MAX + id.len() + value.as_ref().map_or(0, Vec::len));
     let open = metadata.filter(|metadata| metadata.state == TransactionState::Ongoing);
-    let acknowledged = open.and_then(|open| Some(open.acknowledged.as_ref()?.encode(&open.partitions, room)));
-    let headers = [(FORMER, former), (ACKNOWLEDGED, acknowledged)];
+    let acknowledged =
+        open.and_then(|open| Some(open.acknowledged.as_ref()?.encode(&open.partitions, header_capacity)));
+    let headers = [(PREVIOUS_PRODUCER_HEADER, former), (ACKNOWLEDGED, acknowledged)];
     let headers: Vec<_> = headers.iter().filter_map(|(name, value)| Some((*name, Some(value.as_deref()?)))).collect();
     let mut batch = BatchBuilder::new();
     batch.push(partition.clock().now(), Some(&key), value.as_deref(), headers.iter().copied());
@@ -50,7 +53,7 @@ pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&Tra
 }
 
 /// Fails if the transaction has so many partitions that its state record would exceed the maximum batch size.
-pub(super) fn check_room(partition: &Partition, id: &str, metadata: &TransactionMetadata) -> Result<()> {
+pub(super) fn check_record_size(partition: &Partition, id: &str, metadata: &TransactionMetadata) -> Result<()> {
     let limit = batch_len_max(partition)?;
     if metadata.encode().is_ok_and(|value| OVERHEAD_MAX + id.len() + value.len() <= limit) {
         return Ok(());
@@ -92,10 +95,10 @@ impl Replay for ReplayedTransactions {
             "the transaction state record has an unknown version or state; a newer version may have written it",
         )?;
         let header = |name| record.headers().get(name)?.value();
-        let former = header(FORMER).and_then(decode_former);
+        let former = header(PREVIOUS_PRODUCER_HEADER).and_then(decode_previous_producer);
         let acknowledged =
             header(ACKNOWLEDGED).and_then(|header| AcknowledgedRanges::decode(header, &metadata.partitions));
-        self.0.insert(id.to_owned(), TransactionMetadata { former, acknowledged, ..metadata });
+        self.0.insert(id.to_owned(), TransactionMetadata { previous_producer: former, acknowledged, ..metadata });
         Ok(())
     }
 }

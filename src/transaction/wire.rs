@@ -1,7 +1,7 @@
 //! The coordinator operations that the server needs for remote producers and admin clients.
 
 use super::coordinator::TransactionCoordinator;
-use super::entry::Entry;
+use super::entry::TransactionEntry;
 use super::record::TransactionMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::ProducerEpoch;
@@ -32,31 +32,31 @@ impl TransactionCoordinator {
     /// Records that the producer's records below `end` are about to be acknowledged. They must be durable.
     pub(crate) fn acknowledge(&self, id: &str, producer: ProducerEpoch, partition: &Partition, end: Offset) {
         let (Ok(entry), Ok(log)) = (self.entry(id), partition.log()) else { return };
-        let Ok(mut known) = entry.lock_for(producer) else { return }; // the transaction is ending
+        let Ok(mut guard) = entry.lock_for(producer) else { return }; // the transaction is ending
         // A late duplicate can belong to an earlier transaction.
         let Some(start) = log.transaction_start(producer.id).filter(|start| *start < end) else { return };
-        let Some(acknowledged) = &mut known.metadata.acknowledged else { return };
+        let Some(acknowledged) = &mut guard.metadata.acknowledged else { return };
         if acknowledged.extend(partition.name(), partition.topic_id(), start..end) {
-            known.unrecorded_acks += 1;
-            if known.metadata.partitions.len() <= PARTITIONS_PER_ACK * known.unrecorded_acks {
-                let _ = entry.record(&mut known, |_| {}); // on failure the records are still durable, and the acknowledged ranges may lag
+            guard.unrecorded_acks += 1;
+            if guard.metadata.partitions.len() <= PARTITIONS_PER_ACK * guard.unrecorded_acks {
+                let _ = entry.update(&mut guard, |_| {}); // on failure the records are still durable, and the acknowledged ranges may lag
             }
         }
     }
 
     /// Returns the metadata of a transactional id, or `None` if the id is unknown.
     pub(crate) fn describe(&self, id: &str) -> Option<TransactionMetadata> {
-        described(&*self.entry(id).ok()?)
+        initialized_metadata(&*self.entry(id).ok()?)
     }
 
     /// Returns the metadata of all initialized transactional ids.
     #[cfg(feature = "server")]
     pub(crate) fn describe_all(&self) -> impl Iterator<Item = (String, TransactionMetadata)> {
-        self.all().into_iter().filter_map(|entry| Some((entry.id().to_owned(), described(&entry)?)))
+        self.all_entries().into_iter().filter_map(|entry| Some((entry.id().to_owned(), initialized_metadata(&entry)?)))
     }
 }
 
 /// Returns a copy of the entry's metadata, or `None` if no producer has been initialized for it yet.
-fn described(entry: &Entry) -> Option<TransactionMetadata> {
+fn initialized_metadata(entry: &TransactionEntry) -> Option<TransactionMetadata> {
     Some(entry.lock().metadata.clone()).filter(|metadata| 0 <= metadata.producer.epoch)
 }

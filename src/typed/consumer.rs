@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::column::{Column, column};
+use super::column::{DeserializedColumn, new_column};
 use super::consumer_records::ConsumerRecords;
 use crate::consumer::{Consumer as RawConsumer, ConsumerRecord as RawRecord, ConsumerRecords as RawRecords};
 use crate::error::{Error, ErrorKind, Result};
@@ -29,8 +29,8 @@ use crate::types::RecordPart;
 pub struct Consumer<K: ?Sized, V: ?Sized> {
     raw: RawConsumer,
     /// The deserialized keys of the current poll. Empty between polls.
-    keys: Box<dyn Column<K>>,
-    values: Box<dyn Column<V>>,
+    keys: Box<dyn DeserializedColumn<K>>,
+    values: Box<dyn DeserializedColumn<V>>,
 }
 
 impl<K: ?Sized + 'static, V: ?Sized + 'static> Consumer<K, V> {
@@ -43,7 +43,7 @@ impl<K: ?Sized + 'static, V: ?Sized + 'static> Consumer<K, V> {
         let schemas = consumer.schemas();
         key.use_schemas(RecordPart::Key, &schemas);
         value.use_schemas(RecordPart::Value, &schemas);
-        Consumer { raw: consumer, keys: column(key), values: column(value) }
+        Consumer { raw: consumer, keys: new_column(key), values: new_column(value) }
     }
 }
 
@@ -63,7 +63,7 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
     /// the record or the deserializer accepts it. Also the errors of the underlying [`poll`](crate::Consumer::poll).
     pub fn poll(&mut self, timeout: Duration) -> Result<ConsumerRecords<K, V>> {
         let records = self.raw.poll(timeout)?;
-        self.read_all(records)
+        self.deserialize_poll(records)
     }
 
     /// Polls like [`poll`](Consumer::poll), but [asynchronously](crate::Consumer::poll_async).
@@ -73,22 +73,22 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
     /// The same as [`poll`](Consumer::poll).
     pub async fn poll_async(&mut self, timeout: Duration) -> Result<ConsumerRecords<K, V>> {
         let records = self.raw.poll_async(timeout).await?;
-        self.read_all(records)
+        self.deserialize_poll(records)
     }
 
-    fn read_all(&mut self, mut raw: RawRecords) -> Result<ConsumerRecords<K, V>> {
-        let (mut starts, mut refused) = (Vec::new(), None);
-        raw.keep_first(|records| {
+    fn deserialize_poll(&mut self, mut raw: RawRecords) -> Result<ConsumerRecords<K, V>> {
+        let (mut starts, mut first_error) = (Vec::new(), None);
+        raw.truncate_each(|records| {
             let start = (self.keys.len(), self.values.len());
-            let (count, error) = self.read(records);
+            let (count, error) = self.deserialize_partition(records);
             starts.extend((0 < count).then_some(start));
-            refused = refused.take().or(error);
+            first_error = first_error.take().or(error);
             count
         });
         let records = ConsumerRecords::new(raw, starts, self.keys.take(), self.values.take());
-        match refused {
+        match first_error {
             Some(error) if records.is_empty() => return Err(error),
-            Some(error) => self.raw.hold_back(error),
+            Some(error) => self.raw.defer_error(error),
             None => {}
         }
         Ok(records)
@@ -96,7 +96,7 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
 
     /// Deserializes `records` up to the first failure, and seeks back to the failed record. Returns the number of
     /// deserialized records, and the error if there was one.
-    fn read(&mut self, records: &Records) -> (usize, Option<Error>) {
+    fn deserialize_partition(&mut self, records: &Records) -> (usize, Option<Error>) {
         let topic = records.partition().topic();
         let (mut count, mut part) = (0, RecordPart::Key);
         // Unwind safety: a panic can only corrupt the deserializer's own state, because its result is stored after it
@@ -114,7 +114,7 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
         let source = match outcome {
             Ok(Ok(())) => return (count, None),
             Ok(Err(source)) => source,
-            Err(panic) => panicked(&*panic),
+            Err(panic) => panic_error(&*panic),
         };
         let Some(record) = records.iter().nth(count) else { return (count, None) };
         if part == RecordPart::Value && record.key().is_some() {
@@ -156,7 +156,7 @@ fn deserialization_error(origin: RecordPart, record: RawRecord<'_>, source: Dese
 }
 
 #[cold]
-fn panicked(panic: &(dyn Any + Send)) -> DeserializerError {
+fn panic_error(panic: &(dyn Any + Send)) -> DeserializerError {
     let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     format!("the deserializer panicked: {}", text.unwrap_or("no message")).into()
 }
@@ -183,7 +183,7 @@ impl<K: ?Sized, V: ?Sized> futures_core::Stream for Consumer<K, V> {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let consumer = self.get_mut();
         let polled = Pin::new(&mut consumer.raw).poll_next(context);
-        polled.map(|item| item.map(|records| records.and_then(|records| consumer.read_all(records))))
+        polled.map(|item| item.map(|records| records.and_then(|records| consumer.deserialize_poll(records))))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Deref;
 
-use super::column::Column;
+use super::column::DeserializedColumn;
 use crate::consumer::{ConsumerRecord as RawRecord, ConsumerRecords as RawRecords};
 use crate::types::TopicPartition;
 
@@ -13,16 +13,16 @@ pub struct ConsumerRecords<K: ?Sized, V: ?Sized> {
     raw: RawRecords,
     /// For each partition, the indexes of its first key and first value in `keys` and `values`.
     starts: Vec<(usize, usize)>,
-    keys: Box<dyn Column<K>>,
-    values: Box<dyn Column<V>>,
+    keys: Box<dyn DeserializedColumn<K>>,
+    values: Box<dyn DeserializedColumn<V>>,
 }
 
 impl<K: ?Sized, V: ?Sized> ConsumerRecords<K, V> {
     pub(super) fn new(
         raw: RawRecords,
         starts: Vec<(usize, usize)>,
-        keys: Box<dyn Column<K>>,
-        values: Box<dyn Column<V>>,
+        keys: Box<dyn DeserializedColumn<K>>,
+        values: Box<dyn DeserializedColumn<V>>,
     ) -> Self {
         ConsumerRecords { raw, starts, keys, values }
     }
@@ -42,14 +42,18 @@ impl<K: ?Sized, V: ?Sized> ConsumerRecords<K, V> {
         &self,
     ) -> impl Iterator<Item = (&TopicPartition, impl Iterator<Item = ConsumerRecord<'_, K, V>>)> {
         self.raw.partitions().zip(&self.starts).map(move |((partition, records), start)| {
-            let with_places = records.iter().scan(*start, move |(key, value), record| {
-                let record =
-                    ConsumerRecord { raw: RawRecord::new(partition, record), of: self, key: *key, value: *value };
+            let indexed = records.iter().scan(*start, move |(key, value), record| {
+                let record = ConsumerRecord {
+                    raw: RawRecord::new(partition, record),
+                    poll_records: self,
+                    key: *key,
+                    value: *value,
+                };
                 *key += usize::from(record.raw.key().is_some());
                 *value += usize::from(record.raw.value().is_some());
                 Some(record)
             });
-            (partition, with_places)
+            (partition, indexed)
         })
     }
 
@@ -74,7 +78,7 @@ impl<K: ?Sized, V: ?Sized> fmt::Debug for ConsumerRecords<K, V> {
 /// other fields.
 pub struct ConsumerRecord<'a, K: ?Sized, V: ?Sized> {
     raw: RawRecord<'a>,
-    of: &'a ConsumerRecords<K, V>,
+    poll_records: &'a ConsumerRecords<K, V>,
     /// The indexes of the key and the value in their columns. They are unused for a null key or value.
     key: usize,
     value: usize,
@@ -83,12 +87,12 @@ pub struct ConsumerRecord<'a, K: ?Sized, V: ?Sized> {
 impl<'a, K: ?Sized, V: ?Sized> ConsumerRecord<'a, K, V> {
     /// Returns the key, or `None` if the record has none.
     pub fn key(&self) -> Option<&'a K> {
-        self.of.keys.get(self.key, self.raw.key()?)
+        self.poll_records.keys.get(self.key, self.raw.key()?)
     }
 
     /// Returns the value, or `None` for a tombstone.
     pub fn value(&self) -> Option<&'a V> {
-        self.of.values.get(self.value, self.raw.value()?)
+        self.poll_records.values.get(self.value, self.raw.value()?)
     }
 
     /// Returns the record as bytes.

@@ -62,13 +62,13 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         mut value: Box<dyn Serializer<V>>,
     ) -> (Self, Result<()>) {
         let schemas = raw.schemas();
-        let refused = |part, source| {
+        let setup_error = |part, source| {
             let reason = format!("the {part}s of all records");
             Error::new(ErrorKind::Serialization { reason }).caused_by_boxed(source)
         };
-        let keys = key.use_schemas(RecordPart::Key, &schemas).map_err(|source| refused(RecordPart::Key, source));
+        let keys = key.use_schemas(RecordPart::Key, &schemas).map_err(|source| setup_error(RecordPart::Key, source));
         let values =
-            value.use_schemas(RecordPart::Value, &schemas).map_err(|source| refused(RecordPart::Value, source));
+            value.use_schemas(RecordPart::Value, &schemas).map_err(|source| setup_error(RecordPart::Value, source));
         (Producer { raw, key, value }, keys.and(values))
     }
 
@@ -79,7 +79,7 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     /// [`Serialization`](ErrorKind::Serialization) if a serializer fails. Nothing is sent then, and the error's source
     /// has the reason. Also the errors of the underlying [`send`](crate::Producer::send).
     pub fn send(&self, record: Record<'_, K, V>) -> Result<Ack> {
-        self.serialized(record, |record| self.raw.send(record))
+        self.with_serialized(record, |record| self.raw.send(record))
     }
 
     /// Serializes the key, then the value, and [schedules](crate::Producer::schedule) the record for the time `at`.
@@ -88,7 +88,7 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     ///
     /// The errors of [`send`](Producer::send) and of the underlying [`schedule`](crate::Producer::schedule).
     pub fn schedule(&self, record: Record<'_, K, V>, at: Timestamp) -> Result<ScheduleAck> {
-        self.serialized(record, |record| self.raw.schedule(record, at))
+        self.with_serialized(record, |record| self.raw.schedule(record, at))
     }
 
     /// Calls [`flush`](crate::Producer::flush) on the underlying producer.
@@ -167,29 +167,33 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     }
 
     /// Serializes `record` and passes the result to `send`.
-    fn serialized<R>(&self, record: Record<'_, K, V>, send: impl FnOnce(ProducerRecord<'_>) -> Result<R>) -> Result<R> {
+    fn with_serialized<R>(
+        &self,
+        record: Record<'_, K, V>,
+        send: impl FnOnce(ProducerRecord<'_>) -> Result<R>,
+    ) -> Result<R> {
         // The buffer is taken out of the thread-local while in use, because a serializer may itself send a record.
         let mut scratch = SCRATCH.take();
-        let outcome = self.write(&record, &mut scratch).and_then(|has| {
+        let outcome = self.write(&record, &mut scratch).and_then(|non_null| {
             let mut headers = record.headers;
             headers.extend(scratch.headers.iter());
             send(ProducerRecord {
                 topic: record.topic,
                 partition: record.partition,
                 timestamp: record.timestamp,
-                key: has.key.then_some(scratch.key.as_slice()),
-                value: has.value.then_some(scratch.value.as_slice()),
+                key: non_null.key.then_some(scratch.key.as_slice()),
+                value: non_null.value.then_some(scratch.value.as_slice()),
                 headers,
                 durability: record.durability,
             })
         });
-        scratch.give_back();
+        scratch.recycle();
         outcome
     }
 
-    fn write(&self, record: &Record<'_, K, V>, scratch: &mut Scratch) -> Result<Has> {
-        let Scratch { key, value, headers } = scratch;
-        Ok(Has {
+    fn write(&self, record: &Record<'_, K, V>, scratch: &mut ScratchBuffers) -> Result<NonNullParts> {
+        let ScratchBuffers { key, value, headers } = scratch;
+        Ok(NonNullParts {
             key: write_part("key", &*self.key, record.topic, headers, record.key, key)?,
             value: write_part("value", &*self.value, record.topic, headers, record.value, value)?,
         })
@@ -197,7 +201,7 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
 }
 
 /// Whether a record's key and value are non-null.
-struct Has {
+struct NonNullParts {
     key: bool,
     value: bool,
 }
@@ -226,22 +230,22 @@ fn serialization_error(origin: &str, topic: &str, source: SerializerError) -> Er
 
 /// The per-thread buffers into which a record is serialized.
 #[derive(Debug, Default)]
-struct Scratch {
+struct ScratchBuffers {
     key: Vec<u8>,
     value: Vec<u8>,
     headers: AddedHeaders,
 }
 
 thread_local! {
-    static SCRATCH: Cell<Scratch> = Cell::default();
+    static SCRATCH: Cell<ScratchBuffers> = Cell::default();
 }
 
 /// The largest buffer capacity that a thread keeps for its next record. It matches the default maximum record size.
 const SCRATCH_MAX: usize = 1 << 20;
 
-impl Scratch {
+impl ScratchBuffers {
     /// Clears the buffers and stores them for the thread's next record, unless they are too large.
-    fn give_back(mut self) {
+    fn recycle(mut self) {
         self.key.clear();
         self.value.clear();
         self.headers.clear();
@@ -270,12 +274,12 @@ mod tests {
 
     #[test]
     fn scratch_buffers_are_reused_up_to_the_size_limit() {
-        let filled = |len| Scratch { value: vec![1; len], ..Scratch::default() };
-        filled(5000).give_back();
+        let filled = |len| ScratchBuffers { value: vec![1; len], ..ScratchBuffers::default() };
+        filled(5000).recycle();
         assert_eq!(capacity(), 5000);
         let scratch = SCRATCH.take();
         assert!(scratch.value.is_empty());
-        filled(SCRATCH_MAX + 1).give_back();
+        filled(SCRATCH_MAX + 1).recycle();
         assert_eq!(capacity(), 0, "an oversized buffer is dropped");
     }
 

@@ -42,10 +42,10 @@ use crate::types::{RecordPart, Timestamp};
 pub struct Queue<T> {
     raw: RawQueue,
     producer: Producer<[u8], T>,
-    read: Arc<Read<T>>,
+    deserialize: Arc<JobDeserializer<T>>,
 }
 
-type Read<T> = dyn Fn(&JobRecord) -> std::result::Result<T, DeserializerError> + Send + Sync;
+type JobDeserializer<T> = dyn Fn(&JobRecord) -> std::result::Result<T, DeserializerError> + Send + Sync;
 
 /// A deserialized job that a worker has acquired. It dereferences to its [`Delivery`].
 #[derive(Debug)]
@@ -63,8 +63,12 @@ impl<T: 'static> Queue<T> {
     ) -> Self {
         let raw = Arc::clone(queue.producer());
         deserializer.use_schemas(RecordPart::Value, &raw.schemas());
-        let read = move |job: &JobRecord| deserializer.deserialize(job.topic(), job.headers(), job.value());
-        Queue { raw: queue, producer: Producer::new(raw, BytesSerializer, serializer), read: Arc::new(read) }
+        let deserialize = move |job: &JobRecord| deserializer.deserialize(job.topic(), job.headers(), job.value());
+        Queue {
+            raw: queue,
+            producer: Producer::new(raw, BytesSerializer, serializer),
+            deserialize: Arc::new(deserialize),
+        }
     }
 
     /// Adds a job. When [`wait`](Ack::wait) returns, the job is on disk.
@@ -120,7 +124,7 @@ impl<T: 'static> Queue<T> {
     /// The same as [`Queue::take`](RawQueue::take).
     pub fn take(&self, timeout: Duration) -> Result<Option<Job<T>>> {
         while let Some(delivery) = self.raw.take(timeout)? {
-            if let Some(job) = self.understand(delivery) {
+            if let Some(job) = self.deserialize_or_reject(delivery) {
                 return Ok(Some(job));
             }
         }
@@ -134,7 +138,7 @@ impl<T: 'static> Queue<T> {
     /// The same as [`Queue::take_async`](RawQueue::take_async).
     pub async fn take_async(&self) -> Result<Option<Job<T>>> {
         while let Some(delivery) = self.raw.take_async().await? {
-            if let Some(job) = self.understand(delivery) {
+            if let Some(job) = self.deserialize_or_reject(delivery) {
                 return Ok(Some(job));
             }
         }
@@ -165,24 +169,24 @@ impl<T: 'static> Queue<T> {
     }
 
     fn handle<E: IntoEnd>(&self, delivery: &Delivery, handler: impl Fn(T, &Delivery) -> E) -> End {
-        match (self.read)(delivery) {
+        match (self.deserialize)(delivery) {
             Ok(value) => handler(value, delivery).into_end(),
-            Err(error) => End::Reject(unreadable(&error)),
+            Err(error) => End::Reject(rejection_reason(&error)),
         }
     }
 
-    fn understand(&self, delivery: Delivery) -> Option<Job<T>> {
-        match (self.read)(&delivery) {
+    fn deserialize_or_reject(&self, delivery: Delivery) -> Option<Job<T>> {
+        match (self.deserialize)(&delivery) {
             Ok(value) => Some(Job { delivery, value }),
             Err(error) => {
-                drop(delivery.reject(unreadable(&error)));
+                drop(delivery.reject(rejection_reason(&error)));
                 None
             }
         }
     }
 }
 
-fn unreadable(error: &DeserializerError) -> String {
+fn rejection_reason(error: &DeserializerError) -> String {
     format!("the job cannot be read: {error}")
 }
 

@@ -23,16 +23,16 @@ pub struct Record<'a, K: ?Sized, V: ?Sized> {
 impl<'a, K: ?Sized, V: ?Sized> Record<'a, K, V> {
     /// Creates a record with a value and no key.
     pub fn new(topic: &'a str, value: &'a V) -> Self {
-        Record::with(topic, None, Some(value))
+        Record::from_parts(topic, None, Some(value))
     }
 
     /// Creates a record with a null value, which deletes `key` from a compacted topic. The value serializer is not
     /// called.
     pub fn tombstone(topic: &'a str, key: &'a K) -> Self {
-        Record::with(topic, Some(key), None)
+        Record::from_parts(topic, Some(key), None)
     }
 
-    fn with(topic: &'a str, key: Option<&'a K>, value: Option<&'a V>) -> Self {
+    fn from_parts(topic: &'a str, key: Option<&'a K>, value: Option<&'a V>) -> Self {
         let (partition, timestamp, headers, durability) = (None, None, Vec::new(), Durability::Os);
         Record { topic, partition, timestamp, key, value, headers, durability }
     }

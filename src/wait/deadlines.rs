@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use super::due_queue::Agenda;
-use super::timer::{Task, Timer};
+use super::due_queue::DueQueue;
+use super::timer::{Timer, TimerTask};
 use super::waiters::Waiter;
 use crate::sync::{Arc, Mutex, Weak};
 
@@ -16,14 +16,14 @@ pub(crate) struct Deadlines {
 
 #[derive(Debug)]
 struct DeadlinesState {
-    agenda: Agenda<Weak<Ticket>>,
+    queue: DueQueue<Weak<DeadlineTicket>>,
     /// The queue length at which entries with dropped tickets are pruned.
     prune_at: usize,
 }
 
 /// A registered deadline. Dropping it cancels the wake-up, and the waiter can register another deadline.
 #[derive(Debug)]
-pub(crate) struct Ticket(Arc<Waiter>);
+pub(crate) struct DeadlineTicket(Arc<Waiter>);
 
 /// The minimum value of `prune_at`.
 const PRUNE_MIN: usize = 64;
@@ -32,7 +32,7 @@ impl Deadlines {
     pub(crate) fn new(timer: &Arc<Timer>) -> Arc<Self> {
         let deadlines = Arc::new(Deadlines {
             timer: Arc::clone(timer),
-            state: Mutex::new(DeadlinesState { agenda: Agenda::default(), prune_at: PRUNE_MIN }),
+            state: Mutex::new(DeadlinesState { queue: DueQueue::default(), prune_at: PRUNE_MIN }),
         });
         let weak: Weak<Deadlines> = Arc::downgrade(&deadlines);
         timer.add(weak);
@@ -41,14 +41,14 @@ impl Deadlines {
 
     /// Wakes `waiter` at `at`, unless the returned ticket is dropped first.
     #[must_use = "dropping the ticket cancels the deadline"]
-    pub(crate) fn add(&self, at: Instant, waiter: &Arc<Waiter>) -> Arc<Ticket> {
-        let ticket = Arc::new(Ticket(Arc::clone(waiter)));
+    pub(crate) fn add(&self, at: Instant, waiter: &Arc<Waiter>) -> Arc<DeadlineTicket> {
+        let ticket = Arc::new(DeadlineTicket(Arc::clone(waiter)));
         let mut state = self.state.lock();
-        if state.agenda.len() >= state.prune_at {
-            state.agenda.retain(|ticket| ticket.strong_count() > 0);
-            state.prune_at = PRUNE_MIN.max(2 * state.agenda.len());
+        if state.queue.len() >= state.prune_at {
+            state.queue.retain(|ticket| ticket.strong_count() > 0);
+            state.prune_at = PRUNE_MIN.max(2 * state.queue.len());
         }
-        let is_next = state.agenda.add(at, Arc::downgrade(&ticket));
+        let is_next = state.queue.add(at, Arc::downgrade(&ticket));
         drop(state);
         if is_next {
             self.timer.wake_at(self, at);
@@ -57,14 +57,14 @@ impl Deadlines {
     }
 }
 
-impl Task for Deadlines {
+impl TimerTask for Deadlines {
     fn run(&self, now: Instant) -> Option<Instant> {
         loop {
             let mut state = self.state.lock();
-            let Some(ticket) = state.agenda.take(now) else { return state.agenda.next() };
+            let Some(ticket) = state.queue.take(now) else { return state.queue.next() };
             drop(state);
             if let Some(ticket) = ticket.upgrade() {
-                ticket.0.wake_among_others();
+                ticket.0.wake_catching_panic();
             }
         }
     }
@@ -104,6 +104,6 @@ mod tests {
         for _ in 0..100_000 {
             drop(deadlines.add(start + Duration::from_secs(3600), &waiter)); // like a fetcher that waits repeatedly
         }
-        assert!(deadlines.state.lock().agenda.len() < 1000);
+        assert!(deadlines.state.lock().queue.len() < 1000);
     }
 }

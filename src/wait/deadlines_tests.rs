@@ -11,9 +11,9 @@ use std::time::Duration;
 use super::*;
 use crate::clock::{Clock, SystemClock};
 
-struct Panics;
+struct PanickingWaker;
 
-impl Wake for Panics {
+impl Wake for PanickingWaker {
     fn wake(self: Arc<Self>) {
         panic_any("the panic of this test");
     }
@@ -26,7 +26,7 @@ fn panicking_waker_does_not_prevent_other_wake_ups() {
     let deadlines = Deadlines::new(&timer);
     let now = clock.instant();
     let (first, second) = (Arc::new(Waiter::default()), Arc::new(Waiter::default()));
-    assert!(!first.poll(&Waker::from(Arc::new(Panics))));
+    assert!(!first.poll(&Waker::from(Arc::new(PanickingWaker))));
     let _tickets = [deadlines.add(now, &first), deadlines.add(now, &second)];
     timer.run_due(&clock);
     timer.run_due(&clock); // runs again in case the timer was rescheduled
@@ -40,7 +40,7 @@ fn later_deadlines_fire_after_a_waker_panics() {
     let deadlines = Deadlines::new(&timer);
     let now = clock.instant();
     let (first, second, third) = (Arc::default(), Arc::default(), Arc::default());
-    assert!(!Waiter::poll(&first, &Waker::from(Arc::new(Panics))));
+    assert!(!Waiter::poll(&first, &Waker::from(Arc::new(PanickingWaker))));
     let later = now + Duration::from_millis(1);
     let _tickets = [deadlines.add(now, &first), deadlines.add(later, &second)];
     timer.run_due(&clock);

@@ -10,19 +10,19 @@ use std::time::Instant;
 
 /// A min-heap of items keyed by the instant at which they are due.
 #[derive(Debug)]
-pub(crate) struct Agenda<T>(BinaryHeap<Reverse<Entry<T>>>);
+pub(crate) struct DueQueue<T>(BinaryHeap<Reverse<DueEntry<T>>>);
 
 #[derive(Debug)]
-struct Entry<T> {
+struct DueEntry<T> {
     at: Instant,
-    thing: T,
+    item: T,
 }
 
-impl<T> Agenda<T> {
+impl<T> DueQueue<T> {
     /// Adds an item that is due at `at`. Returns whether it is now the earliest one.
-    pub(crate) fn add(&mut self, at: Instant, thing: T) -> bool {
+    pub(crate) fn add(&mut self, at: Instant, item: T) -> bool {
         let is_next = self.next().is_none_or(|next| at < next);
-        self.0.push(Reverse(Entry { at, thing }));
+        self.0.push(Reverse(DueEntry { at, item }));
         is_next
     }
 
@@ -34,17 +34,17 @@ impl<T> Agenda<T> {
     /// Removes and returns the earliest item if it is due at `now`.
     pub(crate) fn take(&mut self, now: Instant) -> Option<T> {
         self.next().filter(|next| *next <= now)?;
-        self.0.pop().map(|Reverse(due)| due.thing)
+        self.0.pop().map(|Reverse(due)| due.item)
     }
 
     /// Removes all items, whether or not they are due.
     #[cfg(feature = "simulation")]
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = T> {
-        self.0.drain().map(|Reverse(due)| due.thing)
+        self.0.drain().map(|Reverse(due)| due.item)
     }
 
-    pub(crate) fn retain(&mut self, mut keeps: impl FnMut(&T) -> bool) {
-        self.0.retain(|Reverse(due)| keeps(&due.thing));
+    pub(crate) fn retain(&mut self, mut predicate: impl FnMut(&T) -> bool) {
+        self.0.retain(|Reverse(due)| predicate(&due.item));
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -52,27 +52,27 @@ impl<T> Agenda<T> {
     }
 }
 
-impl<T> Default for Agenda<T> {
+impl<T> Default for DueQueue<T> {
     fn default() -> Self {
-        Agenda(BinaryHeap::new())
+        DueQueue(BinaryHeap::new())
     }
 }
 
-impl<T> PartialEq for Entry<T> {
+impl<T> PartialEq for DueEntry<T> {
     fn eq(&self, other: &Self) -> bool {
         self.at == other.at
     }
 }
 
-impl<T> Eq for Entry<T> {}
+impl<T> Eq for DueEntry<T> {}
 
-impl<T> PartialOrd for Entry<T> {
+impl<T> PartialOrd for DueEntry<T> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<T> Ord for Entry<T> {
+impl<T> Ord for DueEntry<T> {
     fn cmp(&self, other: &Self) -> Ordering {
         self.at.cmp(&other.at)
     }

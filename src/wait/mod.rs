@@ -20,11 +20,11 @@ mod waiters_tests;
 mod waker;
 
 pub(crate) use completion::{Completion, CompletionFuture};
-pub(crate) use deadlines::{Deadlines, Ticket};
-pub(crate) use due_queue::Agenda;
+pub(crate) use deadlines::{DeadlineTicket, Deadlines};
+pub(crate) use due_queue::DueQueue;
 #[cfg(feature = "kafka")]
-pub(crate) use oneshot::Outcome;
-pub(crate) use panics::Panics;
-pub(crate) use timer::{Task, Timer};
+pub(crate) use oneshot::OneShot;
+pub(crate) use panics::PanicCounter;
+pub(crate) use timer::{Timer, TimerTask};
 pub(crate) use waiters::{Waiter, Waiters};
 pub use waker::Waker;

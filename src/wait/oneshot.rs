@@ -8,46 +8,46 @@ use super::waiters::Waiter;
 use crate::sync::{Arc, Mutex};
 
 /// A value that is set once. Any number of threads and tasks can wait for it or register callbacks.
-pub(crate) struct Outcome<T>(Mutex<OutcomeState<T>>);
+pub(crate) struct OneShot<T>(Mutex<OneShotState<T>>);
 
-struct OutcomeState<T> {
-    settled: Option<T>,
+struct OneShotState<T> {
+    value: Option<T>,
     waiters: Vec<Arc<Waiter>>,
     callbacks: Vec<Callback<T>>,
 }
 
 type Callback<T> = Box<dyn FnOnce(T) + Send>;
 
-impl<T> Default for Outcome<T> {
+impl<T> Default for OneShot<T> {
     fn default() -> Self {
-        Outcome(Mutex::new(OutcomeState { settled: None, waiters: Vec::new(), callbacks: Vec::new() }))
+        OneShot(Mutex::new(OneShotState { value: None, waiters: Vec::new(), callbacks: Vec::new() }))
     }
 }
 
-impl<T> std::fmt::Debug for Outcome<T> {
+impl<T> std::fmt::Debug for OneShot<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OneShot").field("is_complete", &self.0.lock().settled.is_some()).finish()
+        f.debug_struct("OneShot").field("is_complete", &self.0.lock().value.is_some()).finish()
     }
 }
 
-impl<T: Clone> Outcome<T> {
+impl<T: Clone> OneShot<T> {
     /// Sets the value, runs the callbacks and wakes the waiters. Later calls have no effect.
-    pub(crate) fn settle(&self, value: T) {
+    pub(crate) fn complete(&self, value: T) {
         let mut state = self.0.lock();
-        if state.settled.is_some() {
+        if state.value.is_some() {
             return;
         }
-        state.settled = Some(value.clone());
+        state.value = Some(value.clone());
         let (waiters, callbacks) = (std::mem::take(&mut state.waiters), std::mem::take(&mut state.callbacks));
         drop(state);
         callbacks.into_iter().for_each(|callback| callback(value.clone()));
-        waiters.iter().for_each(|waiter| waiter.wake_among_others());
+        waiters.iter().for_each(|waiter| waiter.wake_catching_panic());
     }
 
     /// Runs `callback` on the thread that sets the value, or immediately if the value is already set.
-    pub(crate) fn then(&self, callback: Callback<T>) {
+    pub(crate) fn on_complete(&self, callback: Callback<T>) {
         let mut state = self.0.lock();
-        match state.settled.clone() {
+        match state.value.clone() {
             Some(value) => {
                 drop(state);
                 callback(value);
@@ -69,16 +69,16 @@ impl<T: Clone> Outcome<T> {
     }
 }
 
-impl<T: Clone> Completion for Outcome<T> {
+impl<T: Clone> Completion for OneShot<T> {
     type Output = T;
 
     fn try_get(&self) -> Option<T> {
-        self.0.lock().settled.clone()
+        self.0.lock().value.clone()
     }
 
     fn register(&self, waiter: &Arc<Waiter>) {
         let mut state = self.0.lock();
-        if state.settled.is_none() {
+        if state.value.is_none() {
             state.waiters.push(Arc::clone(waiter));
         }
     }
@@ -96,20 +96,20 @@ mod tests {
 
     #[test]
     fn waiters_and_callbacks_receive_the_first_value() {
-        let (outcome, sum) = (Arc::<Outcome<u32>>::default(), Arc::<AtomicU32>::default());
+        let (outcome, sum) = (Arc::<OneShot<u32>>::default(), Arc::<AtomicU32>::default());
         let add = |sum: &Arc<AtomicU32>| {
             let sum = Arc::clone(sum);
             Box::new(move |value| _ = sum.fetch_add(value, Ordering::Relaxed))
         };
-        outcome.then(add(&sum));
+        outcome.on_complete(add(&sum));
         assert_eq!(outcome.wait_until(Some(SystemClock.instant())), None);
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| outcome.wait_until(None));
-            outcome.settle(3);
-            outcome.settle(4);
+            outcome.complete(3);
+            outcome.complete(4);
             assert_eq!(waiting.join().unwrap(), Some(3));
         });
-        outcome.then(add(&sum));
+        outcome.on_complete(add(&sum));
         assert_eq!((outcome.try_get(), sum.load(Ordering::Relaxed)), (Some(3), 6));
     }
 }

@@ -7,9 +7,9 @@ use crate::sync::{AtomicU64, Ordering};
 /// Catches panics of background work, so that a panic ends the task but not its thread. Panics are logged, and counted
 /// for `Broker::stats`.
 #[derive(Debug, Default)]
-pub(crate) struct Panics(AtomicU64);
+pub(crate) struct PanicCounter(AtomicU64);
 
-impl Panics {
+impl PanicCounter {
     /// Runs `work`. Returns `None` if it panicked.
     pub(crate) fn catch<T>(&self, name: &str, work: impl FnOnce() -> T) -> Option<T> {
         let outcome = catch_unwind(AssertUnwindSafe(work));

@@ -3,12 +3,12 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
-use super::panics::Panics;
+use super::panics::PanicCounter;
 use crate::clock::Clock;
 use crate::sync::{Condvar, Mutex, Weak};
 
 /// Background work that the [`Timer`] runs at scheduled times.
-pub(crate) trait Task: Send + Sync {
+pub(crate) trait TimerTask: Send + Sync {
     /// Performs the work that is due at `now`, and returns when the task must run next.
     fn run(&self, now: Instant) -> Option<Instant>;
 }
@@ -18,22 +18,22 @@ pub(crate) trait Task: Send + Sync {
 pub(crate) struct Timer {
     state: Mutex<TimerState>,
     changed: Condvar,
-    pub(crate) panics: Panics,
+    pub(crate) panics: PanicCounter,
 }
 
 #[derive(Default)]
 struct TimerState {
-    tasks: HashMap<TaskId, Entry>,
+    tasks: HashMap<TaskId, TimerEntry>,
     /// The scheduled tasks, earliest first. Each task has at most one entry.
-    dues: BTreeSet<(Instant, TaskId)>,
+    schedule_order: BTreeSet<(Instant, TaskId)>,
     /// The number of tasks at which dropped tasks are pruned.
     prune_at: usize,
     has_thread: bool,
     stopped: bool,
 }
 
-struct Entry {
-    task: Weak<dyn Task>,
+struct TimerEntry {
+    task: Weak<dyn TimerTask>,
     /// The time of the task's entry in `schedule_order`, if it is scheduled.
     due: Option<Instant>,
 }
@@ -45,7 +45,7 @@ type TaskId = usize;
 const PRUNE_MIN: usize = 64;
 
 /// The delay before a task runs again after it panicked, and therefore returned no due time.
-const PANIC_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_AFTER_PANIC: Duration = Duration::from_secs(1);
 
 impl std::fmt::Debug for Timer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -55,7 +55,7 @@ impl std::fmt::Debug for Timer {
 
 impl TimerState {
     fn next(&self) -> Option<Instant> {
-        self.dues.first().map(|(at, _)| *at)
+        self.schedule_order.first().map(|(at, _)| *at)
     }
 
     /// Schedules a task for `at`, unless it is already due earlier. Returns whether it is now the earliest task.
@@ -65,18 +65,18 @@ impl TimerState {
             return false;
         }
         if let Some(later) = entry.due.replace(at) {
-            self.dues.remove(&(later, id));
+            self.schedule_order.remove(&(later, id));
         }
         let is_next = self.next().is_none_or(|next| at < next);
-        self.dues.insert((at, id));
+        self.schedule_order.insert((at, id));
         is_next
     }
 
     /// Unschedules and returns the tasks that are due at `now`.
-    fn take_due(&mut self, now: Instant) -> Vec<(TaskId, Weak<dyn Task>)> {
+    fn take_due(&mut self, now: Instant) -> Vec<(TaskId, Weak<dyn TimerTask>)> {
         let mut due = Vec::new();
-        while let Some((_, id)) = self.dues.first().copied().filter(|(at, _)| *at <= now) {
-            self.dues.pop_first();
+        while let Some((_, id)) = self.schedule_order.first().copied().filter(|(at, _)| *at <= now) {
+            self.schedule_order.pop_first();
             if let Some(entry) = self.tasks.get_mut(&id) {
                 entry.due = None;
                 due.push((id, Weak::clone(&entry.task)));
@@ -86,13 +86,13 @@ impl TimerState {
     }
 
     fn prune(&mut self) {
-        let TimerState { tasks, dues, .. } = self;
+        let TimerState { tasks, schedule_order, .. } = self;
         tasks.retain(|id, entry| {
-            let is_there = entry.task.strong_count() > 0;
-            if let Some(due) = entry.due.filter(|_| !is_there) {
-                dues.remove(&(due, *id));
+            let is_alive = entry.task.strong_count() > 0;
+            if let Some(due) = entry.due.filter(|_| !is_alive) {
+                schedule_order.remove(&(due, *id));
             }
-            is_there
+            is_alive
         });
         self.prune_at = PRUNE_MIN.max(2 * self.tasks.len());
     }
@@ -100,17 +100,17 @@ impl TimerState {
 
 impl Timer {
     /// Registers a task without scheduling it; see [`wake_at`](Timer::wake_at). A dropped task is pruned later.
-    pub(crate) fn add(&self, task: Weak<dyn Task>) {
+    pub(crate) fn add(&self, task: Weak<dyn TimerTask>) {
         let mut state = self.state.lock();
         if state.prune_at <= state.tasks.len() {
             state.prune();
         }
-        state.tasks.insert(task.as_ptr().addr(), Entry { task, due: None });
+        state.tasks.insert(task.as_ptr().addr(), TimerEntry { task, due: None });
     }
 
     /// Schedules a registered task for `at`, unless it is already due earlier. The timer thread is notified only if it
     /// would otherwise sleep past `at`, so a steady load causes no extra wake-ups.
-    pub(crate) fn wake_at(&self, task: &dyn Task, at: Instant) {
+    pub(crate) fn wake_at(&self, task: &dyn TimerTask, at: Instant) {
         let is_next = self.state.lock().schedule(std::ptr::from_ref(task).addr(), at);
         if is_next {
             self.changed.notify_one();
@@ -160,7 +160,7 @@ impl Timer {
         let due = self.state.lock().take_due(now);
         for (id, task) in due {
             let Some(running) = task.upgrade() else { continue };
-            let next = self.panics.catch("a timer task", || running.run(now)).unwrap_or(Some(now + PANIC_PAUSE));
+            let next = self.panics.catch("a timer task", || running.run(now)).unwrap_or(Some(now + RETRY_AFTER_PANIC));
             drop(running); // This may drop the task itself, so no lock may be held.
             if let Some(next) = next {
                 self.state.lock().schedule(id, next);
@@ -183,19 +183,19 @@ mod tests {
 
     /// A task that counts its runs and never reschedules itself.
     #[derive(Default)]
-    struct Counts(AtomicU64);
+    struct CountingTask(AtomicU64);
 
-    impl Task for Counts {
+    impl TimerTask for CountingTask {
         fn run(&self, _: Instant) -> Option<Instant> {
             self.0.fetch_add(1, Ordering::Relaxed);
             None
         }
     }
 
-    fn tasks(timer: &Timer, count: usize) -> Vec<Arc<Counts>> {
-        let tasks: Vec<_> = (0..count).map(|_| Arc::new(Counts::default())).collect();
+    fn tasks(timer: &Timer, count: usize) -> Vec<Arc<CountingTask>> {
+        let tasks: Vec<_> = (0..count).map(|_| Arc::new(CountingTask::default())).collect();
         for task in &tasks {
-            let weak: Weak<Counts> = Arc::downgrade(task);
+            let weak: Weak<CountingTask> = Arc::downgrade(task);
             timer.add(weak);
         }
         tasks
@@ -227,6 +227,6 @@ mod tests {
             timer.wake_at(&*tasks(&timer, 1)[0], now + Duration::from_secs(3600));
         }
         let state = timer.state.lock();
-        assert!(state.tasks.len() < 1000 && state.dues.len() <= state.tasks.len());
+        assert!(state.tasks.len() < 1000 && state.schedule_order.len() <= state.tasks.len());
     }
 }

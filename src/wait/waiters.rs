@@ -23,10 +23,10 @@ pub(crate) struct Waiter {
     woken: Condvar,
     /// The total progress, across all lists, that is still needed before the waiter is woken. [`Waiters::wake`]
     /// decrements it.
-    missing: AtomicI64,
+    remaining: AtomicI64,
     /// The number of list entries that refer to this waiter. The waiting thread increments it, and it is decremented
     /// under a list's lock. A stale value is too large, which only costs a scan of the list.
-    listed: AtomicUsize,
+    registrations: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -41,8 +41,8 @@ impl Default for Waiter {
         Waiter {
             state: Mutex::new(WaiterState::default()),
             woken: Condvar::new(),
-            missing: AtomicI64::new(0),
-            listed: AtomicUsize::new(0),
+            remaining: AtomicI64::new(0),
+            registrations: AtomicUsize::new(0),
         }
     }
 }
@@ -60,7 +60,7 @@ impl Waiter {
     }
 
     /// Wakes the waiter and catches a panic of its waker, so that the caller can still wake other waiters.
-    pub(crate) fn wake_among_others(&self) {
+    pub(crate) fn wake_catching_panic(&self) {
         let _ = catch_unwind(AssertUnwindSafe(|| self.wake()));
     }
 
@@ -122,20 +122,20 @@ impl Waiter {
     }
 
     /// Drops the waker that [`poll`](Waiter::poll) stored.
-    pub(crate) fn forget_task(&self) {
+    pub(crate) fn clear_waker(&self) {
         let waker = self.state.lock().waker.take();
         drop(waker); // Application code, so it runs without the lock.
     }
 
-    /// Sets the total progress to wait for across several lists; see [`Waiters::add_part`].
-    pub(crate) fn expect(&self, count: i64) {
-        self.missing.store(count, Ordering::Relaxed); // The registrations that follow publish this store.
+    /// Sets the total progress to wait for across several lists; see [`Waiters::add_cumulative`].
+    pub(crate) fn expect_progress(&self, count: i64) {
+        self.remaining.store(count, Ordering::Relaxed); // The registrations that follow publish this store.
     }
 
     /// Subtracts `count` from the progress that is still needed. Returns `true` for the one call that exhausts it.
-    fn note(&self, count: i64) -> bool {
-        let missing = self.missing.fetch_sub(count, Ordering::AcqRel);
-        0 < missing && missing <= count
+    fn record_progress(&self, count: i64) -> bool {
+        let remaining = self.remaining.fetch_sub(count, Ordering::AcqRel);
+        0 < remaining && remaining <= count
     }
 }
 
@@ -146,73 +146,73 @@ pub(crate) struct Waiters {
     /// `list`.
     nearest: AtomicI64,
     /// Sorted by descending target, so that a wake-up pops from the end and never visits waiters with later targets.
-    list: Mutex<Vec<Waiting>>,
+    list: Mutex<Vec<WaiterEntry>>,
 }
 
 /// One registration of a waiter in a list.
 #[derive(Debug)]
-struct Waiting {
+struct WaiterEntry {
     /// The counter value that triggers this entry.
     target: i64,
     /// If set, the progress is added to the waiter's total across lists. Otherwise the waiter is woken directly.
-    is_part: bool,
+    is_cumulative: bool,
     waiter: Arc<Waiter>,
 }
 
 /// The nearest target of an empty list.
-const NOBODY: i64 = i64::MAX;
+const NO_TARGET: i64 = i64::MAX;
 
-/// The target of a waiter that only `wake_all` wakes. It differs from [`NOBODY`] so that the list [is not
+/// The target of a waiter that only `wake_all` wakes. It differs from [`NO_TARGET`] so that the list [is not
 /// idle](Waiters::are_idle).
-const NEVER: i64 = NOBODY - 1;
+const UNREACHABLE_TARGET: i64 = NO_TARGET - 1;
 
 impl Default for Waiters {
     fn default() -> Self {
-        Waiters { nearest: AtomicI64::new(NOBODY), list: Mutex::new(Vec::new()) }
+        Waiters { nearest: AtomicI64::new(NO_TARGET), list: Mutex::new(Vec::new()) }
     }
 }
 
 impl Waiters {
     /// Registers `waiter` to be woken when the counter reaches `target`. The caller must check again before it waits.
     pub(crate) fn add(&self, target: i64, waiter: &Arc<Waiter>) {
-        self.push(Waiting { target, is_part: false, waiter: Arc::clone(waiter) });
+        self.push(WaiterEntry { target, is_cumulative: false, waiter: Arc::clone(waiter) });
     }
 
-    /// Counts the counter's progress beyond `from` towards the total that `waiter` [expects](Waiter::expect). The
+    /// Counts the counter's progress beyond `from` towards the total that `waiter` [expects](Waiter::expect_progress). The
     /// waiter is woken when the progress of all its lists reaches that total.
     ///
     /// Before it waits, the caller must call [`wake`](Waiters::wake) on each list with the current counter value.
     /// Otherwise progress from before the registration would not be counted.
-    pub(crate) fn add_part(&self, from: i64, waiter: &Arc<Waiter>) {
-        self.push(Waiting { target: from.saturating_add(1), is_part: true, waiter: Arc::clone(waiter) });
+    pub(crate) fn add_cumulative(&self, from: i64, waiter: &Arc<Waiter>) {
+        self.push(WaiterEntry { target: from.saturating_add(1), is_cumulative: true, waiter: Arc::clone(waiter) });
     }
 
     /// Registers `waiter` to be woken only by [`wake_all`](Waiters::wake_all).
-    pub(crate) fn add_for_all(&self, waiter: &Arc<Waiter>) {
-        self.add(NEVER, waiter);
+    pub(crate) fn add_without_target(&self, waiter: &Arc<Waiter>) {
+        self.add(UNREACHABLE_TARGET, waiter);
     }
 
-    fn push(&self, mut waiting: Waiting) {
-        waiting.target = waiting.target.min(NEVER);
+    fn push(&self, mut waiting: WaiterEntry) {
+        waiting.target = waiting.target.min(UNREACHABLE_TARGET);
         let mut list = self.list.lock();
-        waiting.waiter.listed.fetch_add(1, Ordering::Relaxed);
+        waiting.waiter.registrations.fetch_add(1, Ordering::Relaxed);
         insert(&mut list, waiting);
-        self.note_nearest(&list);
+        self.update_nearest(&list);
         drop(list);
         fence(Ordering::SeqCst);
     }
 
     /// Removes all registrations of `waiter` from this list.
     pub(crate) fn remove(&self, waiter: &Arc<Waiter>) {
-        if waiter.listed.load(Ordering::Relaxed) == 0 {
+        if waiter.registrations.load(Ordering::Relaxed) == 0 {
             return; // The usual case after a wake-up, in which the lock is not needed.
         }
         let mut list = self.list.lock();
         let before = list.len();
         list.retain(|waiting| !Arc::ptr_eq(&waiting.waiter, waiter));
         if list.len() < before {
-            waiter.listed.fetch_sub(before - list.len(), Ordering::Relaxed);
-            self.note_nearest(&list);
+            waiter.registrations.fetch_sub(before - list.len(), Ordering::Relaxed);
+            self.update_nearest(&list);
         }
     }
 
@@ -230,7 +230,7 @@ impl Waiters {
     #[inline]
     pub(crate) fn are_idle(lists: [&Waiters; 2]) -> bool {
         fence(Ordering::SeqCst);
-        lists.iter().all(|list| list.nearest.load(Ordering::Relaxed) == NOBODY)
+        lists.iter().all(|list| list.nearest.load(Ordering::Relaxed) == NO_TARGET)
     }
 
     /// Wakes all waiters regardless of their targets, for example after a failure or a shutdown.
@@ -239,8 +239,8 @@ impl Waiters {
         let all = {
             let mut list = self.list.lock();
             let all = std::mem::take(&mut *list);
-            self.note_nearest(&list);
-            all.into_iter().map(Waiting::take_out).collect()
+            self.update_nearest(&list);
+            all.into_iter().map(WaiterEntry::into_waiter).collect()
         };
         wake_each(all);
     }
@@ -252,27 +252,27 @@ impl Waiters {
             let mut list = self.list.lock();
             let mut parts = Vec::new();
             while let Some(mut waiting) = list.pop_if(|waiting| waiting.target <= reached) {
-                let came = reached - (waiting.target - 1);
-                if waiting.is_part && !waiting.waiter.note(came) {
+                let progress = reached - (waiting.target - 1);
+                if waiting.is_cumulative && !waiting.waiter.record_progress(progress) {
                     waiting.target = reached.saturating_add(1);
                     parts.push(waiting);
                 } else {
-                    woken.push(waiting.take_out());
+                    woken.push(waiting.into_waiter());
                 }
             }
             parts.into_iter().for_each(|part| insert(&mut list, part));
-            self.note_nearest(&list);
+            self.update_nearest(&list);
         }
         wake_each(woken);
     }
 
-    fn note_nearest(&self, list: &[Waiting]) {
-        self.nearest.store(list.last().map_or(NOBODY, |waiting| waiting.target), Ordering::Relaxed);
+    fn update_nearest(&self, list: &[WaiterEntry]) {
+        self.nearest.store(list.last().map_or(NO_TARGET, |waiting| waiting.target), Ordering::Relaxed);
     }
 
     /// Locks the list, so that a test can block other threads.
     #[cfg(test)]
-    pub(crate) fn hold(&self) -> impl Sized + '_ {
+    pub(crate) fn lock_for_test(&self) -> impl Sized + '_ {
         self.list.lock()
     }
 
@@ -280,7 +280,7 @@ impl Waiters {
     #[cfg(test)]
     pub(crate) fn is_in_order(&self) -> bool {
         let list = self.list.lock();
-        let nearest = list.iter().map(|waiting| waiting.target).min().unwrap_or(NOBODY);
+        let nearest = list.iter().map(|waiting| waiting.target).min().unwrap_or(NO_TARGET);
         list.is_sorted_by(|far, near| near.target <= far.target) && self.nearest.load(Ordering::Relaxed) == nearest
     }
 
@@ -291,20 +291,20 @@ impl Waiters {
     }
 }
 
-impl Waiting {
+impl WaiterEntry {
     /// Returns the waiter of an entry that was removed from its list, and decrements its registration count.
-    fn take_out(self) -> Arc<Waiter> {
-        self.waiter.listed.fetch_sub(1, Ordering::Relaxed); // The wake-up that follows publishes this.
+    fn into_waiter(self) -> Arc<Waiter> {
+        self.waiter.registrations.fetch_sub(1, Ordering::Relaxed); // The wake-up that follows publishes this.
         self.waiter
     }
 }
 
 /// Inserts an entry in sorted order. Entries with the same target are woken in the order of their registration.
-fn insert(list: &mut Vec<Waiting>, waiting: Waiting) {
+fn insert(list: &mut Vec<WaiterEntry>, waiting: WaiterEntry) {
     let at = list.partition_point(|other| waiting.target < other.target);
     list.insert(at, waiting);
 }
 
 fn wake_each(woken: Vec<Arc<Waiter>>) {
-    woken.iter().for_each(|waiter| waiter.wake_among_others());
+    woken.iter().for_each(|waiter| waiter.wake_catching_panic());
 }

@@ -37,9 +37,9 @@ fn removed_waiter_is_not_woken() {
 fn progress_is_summed_across_lists_and_wakes_once() {
     let (a, b) = (Waiters::default(), Waiters::default());
     let waiter = Arc::new(Waiter::default());
-    waiter.expect(100);
-    a.add_part(1000, &waiter);
-    b.add_part(50, &waiter);
+    waiter.expect_progress(100);
+    a.add_cumulative(1000, &waiter);
+    b.add_cumulative(50, &waiter);
     a.wake(1000); // no progress
     b.wake(40); // The reader's position is beyond the visible end.
     a.wake(1060);
@@ -57,7 +57,7 @@ fn progress_is_summed_across_lists_and_wakes_once() {
 fn waiter_without_target_is_woken_only_by_wake_all() {
     let waiters = Waiters::default();
     let waiter = Arc::new(Waiter::default());
-    waiters.add_for_all(&waiter);
+    waiters.add_without_target(&waiter);
     waiters.wake(i64::MAX - 2);
     assert!(
         !is_woken(&waiter) && !Waiters::are_idle([&waiters; 2]),
@@ -117,8 +117,8 @@ fn deadline(after: Duration) -> Instant {
 
 #[test]
 fn waiters_with_equal_targets_are_woken_in_registration_order() {
-    struct Note(usize, Arc<Mutex<Vec<usize>>>);
-    impl std::task::Wake for Note {
+    struct OrderRecorder(usize, Arc<Mutex<Vec<usize>>>);
+    impl std::task::Wake for OrderRecorder {
         fn wake(self: Arc<Self>) {
             self.1.lock().push(self.0);
         }
@@ -126,7 +126,7 @@ fn waiters_with_equal_targets_are_woken_in_registration_order() {
     let (waiters, order) = (Waiters::default(), Arc::new(Mutex::new(Vec::new())));
     for (number, target) in [7, 5, 7, 5, 7].into_iter().enumerate() {
         let waiter = Arc::new(Waiter::default());
-        assert!(!waiter.poll(&Waker::from(Arc::new(Note(number, Arc::clone(&order))))));
+        assert!(!waiter.poll(&Waker::from(Arc::new(OrderRecorder(number, Arc::clone(&order))))));
         waiters.add(target, &waiter);
     }
     waiters.wake(7);
@@ -137,12 +137,12 @@ fn waiters_with_equal_targets_are_woken_in_registration_order() {
 fn list_stays_sorted_across_additions_and_removals() {
     let waiters = Waiters::default();
     let added: Vec<_> = (0..200_i64).map(|number| (number * 77 % 100, Arc::new(Waiter::default()))).collect();
-    let nobody_else = Arc::new(Waiter::default());
+    let cumulative = Arc::new(Waiter::default());
     for (target, waiter) in &added {
         waiters.add(*target, waiter);
-        waiters.add_part(*target, &nobody_else);
+        waiters.add_cumulative(*target, &cumulative);
     }
-    nobody_else.expect(i64::MAX);
+    cumulative.expect_progress(i64::MAX);
     for reached in 0..100 {
         added.iter().filter(|(target, _)| *target == reached + 3).for_each(|(_, waiter)| waiters.remove(waiter));
         waiters.wake(reached);
@@ -151,6 +151,6 @@ fn list_stays_sorted_across_additions_and_removals() {
     let (woken, removed): (Vec<_>, Vec<_>) = added.iter().partition(|(target, _)| *target < 3);
     assert!(woken.iter().all(|(_, waiter)| is_woken(waiter)));
     assert!(removed.iter().all(|(_, waiter)| !is_woken(waiter)));
-    waiters.remove(&nobody_else);
+    waiters.remove(&cumulative);
     assert!(waiters.count() == 0 && Waiters::are_idle([&waiters; 2]));
 }

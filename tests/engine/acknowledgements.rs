@@ -6,7 +6,7 @@ use std::time::Duration;
 use thalweg::simulation::Background;
 use thalweg::{ErrorKind, ProducerRecord, TopicConfig};
 
-use crate::support::{Simulated, block_on, consumer, producer, tp};
+use crate::support::{SimulatedBroker, block_on, consumer, producer, tp};
 
 const IN_THE_YEAR_2100: i64 = 4_102_444_800_000;
 
@@ -18,7 +18,7 @@ macro_rules! acknowledgement_tests {
 
             #[test]
             fn is_pending_until_fsync_and_survives_a_timeout() {
-                let simulated = Simulated::with_topic(1, TopicConfig::new());
+                let simulated = SimulatedBroker::with_topic(1, TopicConfig::new());
                 let $broker = &simulated.broker;
                 let $keep;
                 #[allow(unused_mut, reason = "only ShareAck::try_wait takes &mut self")]
@@ -37,7 +37,7 @@ macro_rules! acknowledgement_tests {
 
             #[test]
             fn wait_timeout_is_woken_by_the_background_fsync() {
-                let simulated = Simulated::with_topic(1, TopicConfig::new());
+                let simulated = SimulatedBroker::with_topic(1, TopicConfig::new());
                 let $broker = &simulated.broker;
                 let $keep;
                 let ack = $create;
@@ -54,7 +54,7 @@ macro_rules! acknowledgement_tests {
 
             #[test]
             fn future_is_woken_by_the_background_fsync() {
-                let simulated = Simulated::with_topic(1, TopicConfig::new());
+                let simulated = SimulatedBroker::with_topic(1, TopicConfig::new());
                 let $broker = &simulated.broker;
                 let $keep;
                 let ack = $create;

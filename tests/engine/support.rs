@@ -32,13 +32,13 @@ pub(crate) fn overwrite(path: &Path, pos: usize, bytes: &[u8]) {
 }
 
 /// A temporary data directory, removed on drop.
-pub(crate) struct Store {
+pub(crate) struct TestDir {
     pub(crate) dir: tempfile::TempDir,
 }
 
-impl Store {
+impl TestDir {
     pub(crate) fn new() -> Self {
-        Store { dir: tempfile::tempdir().unwrap() }
+        TestDir { dir: tempfile::tempdir().unwrap() }
     }
 
     pub(crate) fn open(&self) -> Broker {
@@ -57,7 +57,7 @@ impl Store {
     }
 
     /// Rewrites the topic file of `t` with `state`, which marks the topic as being created or deleted.
-    pub(crate) fn set_state(&self, state: &str) {
+    pub(crate) fn set_topic_state(&self, state: &str) {
         let path = self.dir.path().join("t.topic");
         let text = std::fs::read_to_string(&path).unwrap();
         let (body, _) = text.rsplit_once("crc32=").unwrap();
@@ -66,7 +66,7 @@ impl Store {
     }
 
     /// Returns the sorted names of the directory entries that belong to topic `t`.
-    pub(crate) fn names_of_topic(&self) -> Vec<String> {
+    pub(crate) fn topic_entries(&self) -> Vec<String> {
         let names = std::fs::read_dir(self.dir.path()).unwrap();
         let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let mut names: Vec<_> = names.filter(|name| name.starts_with("t-") || name.starts_with("t.")).collect();
@@ -92,7 +92,7 @@ pub(crate) fn open_read_only(path: impl AsRef<Path>) -> Result<ReadOnlyBroker> {
 
 /// Returns true, and prints a notice, if a test that inspects memory maps must be skipped.
 #[expect(clippy::print_stdout, reason = "reports a skipped test")]
-pub(crate) fn needs_maps() -> bool {
+pub(crate) fn skip_without_mmap() -> bool {
     let has_none = read_mode() != ReadMode::Mmap || cfg!(not(target_os = "linux"));
     if has_none {
         println!("skipped: segments are not mapped, or this platform cannot list maps");
@@ -101,7 +101,7 @@ pub(crate) fn needs_maps() -> bool {
 }
 
 /// Returns a topic configuration whose appends do not wait for fsync.
-pub(crate) fn fast() -> TopicConfig {
+pub(crate) fn no_fsync() -> TopicConfig {
     TopicConfig::new().durability(Durability::Os)
 }
 
@@ -115,10 +115,11 @@ pub(crate) fn producer(broker: &Broker) -> Producer {
 }
 
 /// Returns whether `error` is `UnknownTopicOrPartition`, or a timeout caused by it.
-pub(crate) fn is_unknown(error: &Error) -> bool {
-    let never_came = matches!(error.kind(), ErrorKind::Timeout { .. });
+pub(crate) fn is_unknown_topic(error: &Error) -> bool {
+    let is_timeout = matches!(error.kind(), ErrorKind::Timeout { .. });
     let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<Error>());
-    matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) || never_came && cause.is_some_and(is_unknown)
+    matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
+        || is_timeout && cause.is_some_and(is_unknown_topic)
 }
 
 /// Sends each value to partition `t-0` in its own batch, and returns the offsets.
@@ -163,32 +164,36 @@ pub(crate) fn all_values(broker: &Broker) -> Vec<Vec<u8>> {
 }
 
 /// A broker on a simulated disk and clock, without background threads. The test triggers syncs and advances time.
-pub(crate) struct Simulated {
+pub(crate) struct SimulatedBroker {
     pub(crate) broker: Broker,
     pub(crate) disk: SimulatedDisk,
-    pub(crate) store: Store,
+    pub(crate) store: TestDir,
 }
 
-impl Simulated {
+impl SimulatedBroker {
     pub(crate) fn new(config: BrokerConfig) -> Self {
-        let (disk, store) = (SimulatedDisk::new(), Store::new());
-        Simulated { broker: disk.open_broker(store.dir.path(), config.read_mode(read_mode())).unwrap(), disk, store }
+        let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+        SimulatedBroker {
+            broker: disk.open_broker(store.dir.path(), config.read_mode(read_mode())).unwrap(),
+            disk,
+            store,
+        }
     }
 
     /// Creates a simulated broker with topic `t`.
     pub(crate) fn with_topic(partitions: i32, config: TopicConfig) -> Self {
-        let simulated = Simulated::new(BrokerConfig::new());
+        let simulated = SimulatedBroker::new(BrokerConfig::new());
         simulated.broker.create_topic("t", partitions, config).unwrap();
         simulated
     }
 
     /// Syncs all partitions, which moves their high watermarks to the log ends.
-    pub(crate) fn show(&self) {
+    pub(crate) fn sync_all(&self) {
         Background::of(&self.broker).flush();
     }
 
     /// Advances the clock and runs the timers that are due.
-    pub(crate) fn pass(&self, time: Duration) {
+    pub(crate) fn advance(&self, time: Duration) {
         self.disk.clock().advance(time);
         Background::of(&self.broker).run_timers();
     }
@@ -210,9 +215,9 @@ pub(crate) fn send_batch(broker: &Broker, partition: i32, size: usize) {
 
 /// A waker that counts its wake-ups.
 #[derive(Default)]
-pub(crate) struct Wakes(AtomicUsize);
+pub(crate) struct WakeCounter(AtomicUsize);
 
-impl Wakes {
+impl WakeCounter {
     pub(crate) fn new() -> Arc<Self> {
         Arc::default()
     }
@@ -227,7 +232,7 @@ impl Wakes {
     }
 }
 
-impl Wake for Wakes {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
@@ -261,25 +266,25 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 /// Starts a fetch without a timeout and asserts that its first poll is pending. Returns the future and its waker.
-pub(crate) fn parked(
+pub(crate) fn pending_fetch(
     partition: &Arc<Partition>,
     offset: Offset,
     options: FetchOptions,
-) -> (thalweg::FetchFuture, Arc<Wakes>) {
-    let (mut future, wakes) = (partition.fetch_async(offset, &options.max_wait(Duration::MAX)), Wakes::new());
+) -> (thalweg::FetchFuture, Arc<WakeCounter>) {
+    let (mut future, wakes) = (partition.fetch_async(offset, &options.max_wait(Duration::MAX)), WakeCounter::new());
     assert!(wakes.poll(&mut future).is_pending(), "the fetch should be pending");
     assert_eq!(wakes.count(), 0);
     (future, wakes)
 }
 
 /// A timeout that never expires, even if it starts on a simulated clock, which lies far in the past.
-pub(crate) const FOR_EVER: Duration = Duration::from_secs(1000 * 365 * 86_400);
+pub(crate) const FOREVER: Duration = Duration::from_secs(1000 * 365 * 86_400);
 
 /// Longer than any test takes by the real clock.
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 /// Returns a value whose single-record batch, without key or headers, has exactly `size` bytes.
-pub(crate) fn value_of(size: usize) -> Vec<u8> {
+pub(crate) fn value_for_batch_size(size: usize) -> Vec<u8> {
     const HEADER: usize = 61;
     const FRAME: usize = 9; // as in `send_batch`
     vec![7; size - HEADER - FRAME]
@@ -287,9 +292,9 @@ pub(crate) fn value_of(size: usize) -> Vec<u8> {
 
 /// Spins until another thread makes a condition true. Panics with `what` if that takes too long.
 #[track_caller]
-pub(crate) fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..50_000_000 {
-        if is_so() {
+        if condition() {
             return;
         }
         thread::yield_now();
@@ -299,7 +304,7 @@ pub(crate) fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
 
 /// Waits until all of `buffer.memory` is free. The writer may release a batch's memory just after acknowledging it.
 #[track_caller]
-pub(crate) fn assert_memory_is_back(producer: &Producer) {
+pub(crate) fn assert_memory_released(producer: &Producer) {
     eventually("release of all buffer.memory", || {
         let stats = producer.stats();
         stats.buffer_available_bytes == stats.buffer_total_bytes
@@ -307,14 +312,14 @@ pub(crate) fn assert_memory_is_back(producer: &Producer) {
 }
 
 /// Returns the bytes of `buffer.memory` that are in use.
-pub(crate) fn taken(producer: &Producer) -> u64 {
+pub(crate) fn used_memory(producer: &Producer) -> u64 {
     let stats = producer.stats();
     stats.buffer_total_bytes - stats.buffer_available_bytes
 }
 
 /// Sends a record to `t-0` on a new thread and blocks its disk write until the returned `Held` is dropped. Meanwhile,
 /// other senders queue their batches for that thread.
-pub(crate) fn stall<'scope>(
+pub(crate) fn stall_writer<'scope>(
     scope: &'scope thread::Scope<'scope, '_>,
     disk: &SimulatedDisk,
     producer: &'scope Producer,

@@ -15,7 +15,9 @@ use thalweg::{
 };
 
 use crate::share::delivery;
-use crate::support::{Simulated, Store, Wakes, eventually, fast, open, open_read_only, ready, send_each, tp};
+use crate::support::{
+    SimulatedBroker, TestDir, WakeCounter, eventually, no_fsync, open, open_read_only, ready, send_each, tp,
+};
 
 const LONG: Duration = Duration::from_secs(30);
 
@@ -27,7 +29,7 @@ macro_rules! assert_fails {
 }
 
 /// Creates a transactional producer and begins its first transaction.
-fn begun(broker: &Broker, id: &str) -> Producer {
+fn begin(broker: &Broker, id: &str) -> Producer {
     let producer = broker.producer(ProducerConfig::new().transactional_id(id).linger(LONG)).unwrap();
     producer.init_transactions().unwrap();
     producer.begin_transaction().unwrap();
@@ -77,16 +79,16 @@ fn names(dir: &Path, part: &str) -> Vec<String> {
 
 #[test]
 fn read_committed_stops_at_open_transaction_and_skips_aborted_records() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     send_each(&broker, ["before"]);
     assert!(names(store.dir.path(), "transaction").is_empty());
-    let (one, other) = (begun(&broker, "one"), begun(&broker, "other"));
+    let (one, other) = (begin(&broker, "one"), begin(&broker, "other"));
     write(&one, 0, "aborted");
     send_each(&broker, ["between"]);
     write(&other, 0, "committed");
-    let elsewhere = open_read_only(store.dir.path()).unwrap();
-    let partitions = [broker.partition(&tp(0)).unwrap(), elsewhere.partition(&tp(0)).unwrap()];
+    let read_only = open_read_only(store.dir.path()).unwrap();
+    let partitions = [broker.partition(&tp(0)).unwrap(), read_only.partition(&tp(0)).unwrap()];
     let mut consumer = reader(&broker);
     consumer.assign(&[tp(0)]).unwrap();
     let mut expect = |stable, expected: &[&str]| {
@@ -118,13 +120,13 @@ fn read_committed_stops_at_open_transaction_and_skips_aborted_records() {
 
 #[test]
 fn commit_marker_wakes_waiters_for_the_whole_transaction() {
-    let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, fast());
-    let (producer, partition) = (begun(&broker, "id"), broker.partition(&tp(0)).unwrap());
+    let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::with_topic(1, no_fsync());
+    let (producer, partition) = (begin(&broker, "id"), broker.partition(&tp(0)).unwrap());
     write(&producer, 0, &"x".repeat(1000));
     let options = FetchOptions::new().isolation_level(ReadCommitted).min_bytes(1000).max_wait(LONG);
     let jobs = delivery::jobs(&broker, delivery::config().share_isolation_level(ReadCommitted));
     let (mut fetch, mut take) = (partition.fetch_async(0, &options), Box::pin(jobs.take_async()));
-    let (fetcher, taker) = (Wakes::new(), Wakes::new());
+    let (fetcher, taker) = (WakeCounter::new(), WakeCounter::new());
     assert!(fetcher.poll(&mut fetch).is_pending() && taker.poll(&mut take).is_pending());
     assert_eq!((fetcher.count(), taker.count()), (0, 0));
     end(&producer, true);
@@ -135,11 +137,11 @@ fn commit_marker_wakes_waiters_for_the_whole_transaction() {
 
 #[test]
 fn second_producer_with_same_transactional_id_fences_first() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
-    let zombie = begun(&broker, "id");
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
+    let zombie = begin(&broker, "id");
     write(&zombie, 0, "zombie");
-    let producer = begun(&broker, "id");
+    let producer = begin(&broker, "id");
     write(&producer, 0, "new");
     zombie.send(ProducerRecord::new("t", "late").partition(1)).unwrap().detach();
     assert_fails!(zombie.commit_transaction(), ProducerFenced);
@@ -152,13 +154,13 @@ fn second_producer_with_same_transactional_id_fences_first() {
 
 #[test]
 fn out_of_order_calls_and_failed_records_return_errors() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().max_message_bytes(75)); // smaller than a marker batch
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().max_message_bytes(75)); // smaller than a marker batch
     assert_fails!(broker.producer(ProducerConfig::new()).unwrap().init_transactions(), IllegalState);
     let slow = broker.producer(ProducerConfig::new().transactional_id("id").transaction_timeout(31 * LONG)).unwrap();
     assert_fails!(slow.begin_transaction(), IllegalState);
     assert_fails!(slow.init_transactions(), InvalidTransactionTimeout);
-    let producer = begun(&broker, "id");
+    let producer = begin(&broker, "id");
     assert_fails!(producer.begin_transaction(), IllegalState);
     assert_fails!(producer.schedule(ProducerRecord::new("t", "v"), 0), IllegalState);
     write(&producer, 0, "half");
@@ -169,7 +171,7 @@ fn out_of_order_calls_and_failed_records_return_errors() {
     producer.commit_transaction().unwrap();
     assert_fails!(producer.send(ProducerRecord::new("t", "outside")), IllegalState);
     assert_fails!(
-        ready(Wakes::new().poll(&mut producer.send_async(ProducerRecord::new("t", "outside")))),
+        ready(WakeCounter::new().poll(&mut producer.send_async(ProducerRecord::new("t", "outside")))),
         IllegalState
     );
     assert_fails!(producer.commit_transaction(), IllegalState);
@@ -178,25 +180,25 @@ fn out_of_order_calls_and_failed_records_return_errors() {
 
 #[test]
 fn transactions_time_out_and_idle_transactional_ids_expire() {
-    let world = Simulated::with_topic(1, fast());
-    let (producer, dropped) = (begun(&world.broker, "id"), begun(&world.broker, "dropped"));
+    let world = SimulatedBroker::with_topic(1, no_fsync());
+    let (producer, dropped) = (begin(&world.broker, "id"), begin(&world.broker, "dropped"));
     write(&dropped, 0, "dropped");
     send_each(&world.broker, ["first"]);
     write(&producer, 0, "slow");
     send_each(&world.broker, ["second"]);
     drop(dropped);
-    world.pass(Duration::from_secs(59));
+    world.advance(Duration::from_secs(59));
     assert_eq!(committed(&world.broker, 0), ["first"]);
-    world.pass(Duration::from_secs(1));
+    world.advance(Duration::from_secs(1));
     assert_eq!(committed(&world.broker, 0), ["first", "second"]);
     assert_fails!(producer.commit_transaction(), TransactionAbortable);
     end(&producer, false);
     write(&producer, 0, "third");
     end(&producer, true);
-    world.pass(Duration::from_secs(7 * 24 * 3600));
+    world.advance(Duration::from_secs(7 * 24 * 3600));
     producer.send(ProducerRecord::new("t", "expired")).unwrap().detach();
     assert_fails!(producer.commit_transaction(), InvalidProducerIdMapping);
-    let producer = begun(&world.broker, "id");
+    let producer = begin(&world.broker, "id");
     write(&producer, 0, "fourth");
     end(&producer, true);
     assert_eq!(committed(&world.broker, 0), ["first", "second", "third", "fourth"]);
@@ -204,10 +206,10 @@ fn transactions_time_out_and_idle_transactional_ids_expire() {
 
 #[test]
 fn transactional_offsets_apply_on_commit_in_log_order() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["0", "1", "2"]);
-    let (one, other, mut next) = (begun(&broker, "one"), begun(&broker, "other"), reader(&broker));
+    let (one, other, mut next) = (begin(&broker, "one"), begin(&broker, "other"), reader(&broker));
     send_offset(&broker, &one, 1);
     send_offset(&broker, &other, 2);
     next.assign(&[tp(0)]).unwrap();
@@ -232,10 +234,10 @@ fn transactional_offsets_apply_on_commit_in_log_order() {
 
 #[test]
 fn stale_group_member_cannot_commit_transaction() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["input"]);
-    let (producer, mut member) = (begun(&broker, "id"), reader(&broker));
+    let (producer, mut member) = (begin(&broker, "id"), reader(&broker));
     member.subscribe(&["t"]).unwrap();
     let (offsets, group) = (member.poll(LONG).unwrap().next_offsets(), member.group_metadata().unwrap());
     write(&producer, 0, "output");
@@ -249,9 +251,9 @@ fn stale_group_member_cannot_commit_transaction() {
 #[test]
 fn open_transaction_blocks_compaction_but_not_deletion() {
     let config =
-        fast().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
-    let Simulated { broker, store, .. } = Simulated::with_topic(1, config);
-    let (producer, partition) = (begun(&broker, "id"), broker.partition(&tp(0)).unwrap());
+        no_fsync().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
+    let SimulatedBroker { broker, store, .. } = SimulatedBroker::with_topic(1, config);
+    let (producer, partition) = (begin(&broker, "id"), broker.partition(&tp(0)).unwrap());
     for (value, commits) in [("old", true), ("kept", true), ("aborted", false)] {
         write(&producer, 0, value);
         end(&producer, commits);
@@ -262,7 +264,7 @@ fn open_transaction_blocks_compaction_but_not_deletion() {
     Background::of(&broker).run().unwrap();
     assert_eq!(values(&partition, ReadUncommitted), ["kept", "open", "open", "open", "open"]);
     assert_eq!(committed(&broker, 0), ["kept"]);
-    broker.alter_topic("t", fast()).unwrap();
+    broker.alter_topic("t", no_fsync()).unwrap();
     assert_eq!((partition.delete_records(7).unwrap(), partition.last_stable_offset().unwrap()), (7, 7));
     end(&producer, false);
     assert!(committed(&broker, 0).is_empty());
@@ -276,10 +278,10 @@ fn open_transaction_blocks_compaction_but_not_deletion() {
 #[test]
 fn aborted_transaction_is_unlisted_after_its_marker_is_compacted() {
     let config =
-        fast().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
-    let world = Simulated::with_topic(1, config.delete_retention(LONG));
-    let (producer, elsewhere) = (begun(&world.broker, "id"), open_read_only(world.store.dir.path()).unwrap());
-    let partitions = [world.broker.partition(&tp(0)).unwrap(), elsewhere.partition(&tp(0)).unwrap()];
+        no_fsync().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
+    let world = SimulatedBroker::with_topic(1, config.delete_retention(LONG));
+    let (producer, read_only) = (begin(&world.broker, "id"), open_read_only(world.store.dir.path()).unwrap());
+    let partitions = [world.broker.partition(&tp(0)).unwrap(), read_only.partition(&tp(0)).unwrap()];
     let options = FetchOptions::new().isolation_level(ReadCommitted);
     let listed = || partitions.each_ref().map(|it| it.fetch(0, &options).unwrap().aborted_transactions().count());
     write(&producer, 0, "aborted");
@@ -288,7 +290,7 @@ fn aborted_transaction_is_unlisted_after_its_marker_is_compacted() {
     for _ in 0..8 {
         write(&producer, 0, "committed");
         end(&producer, true);
-        world.pass(2 * LONG);
+        world.advance(2 * LONG);
         Background::of(&world.broker).run().unwrap();
     }
     assert_eq!(listed()[0], 0);
@@ -297,20 +299,20 @@ fn aborted_transaction_is_unlisted_after_its_marker_is_compacted() {
 
 #[test]
 fn send_outlasting_its_transaction_does_not_join_the_next() {
-    for (commits, topic_comes) in [(false, true), (true, true), (false, false)] {
-        let world = Simulated::new(BrokerConfig::new());
-        let (producer, task) = (begun(&world.broker, "id"), Wakes::new());
+    for (commits, creates_topic) in [(false, true), (true, true), (false, false)] {
+        let world = SimulatedBroker::new(BrokerConfig::new());
+        let (producer, task) = (begin(&world.broker, "id"), WakeCounter::new());
         let mut late = producer.send_async(ProducerRecord::new("t", "late"));
         assert!(task.poll(&mut late).is_pending());
         end(&producer, commits);
-        let create = || world.broker.create_topic("t", 1, fast()).map(drop).unwrap();
-        if topic_comes {
+        let create = || world.broker.create_topic("t", 1, no_fsync()).map(drop).unwrap();
+        if creates_topic {
             create()
         } else {
-            world.pass(3 * LONG)
+            world.advance(3 * LONG)
         }
         assert_fails!(ready(task.poll(&mut late)), IllegalState);
-        if !topic_comes {
+        if !creates_topic {
             create();
         }
         let records = [ProducerRecord::new("t", "late")].into_iter().inspect(|_| end(&producer, true));
@@ -324,11 +326,11 @@ fn send_outlasting_its_transaction_does_not_join_the_next() {
 #[test]
 fn unreadable_partition_blocks_neither_open_nor_other_transactions() {
     let config = || BrokerConfig::new().store_reserve_bytes(0);
-    let Simulated { broker, disk, store } = Simulated::new(config());
-    broker.create_topic("t", 2, fast()).unwrap();
-    let killed = begun(&broker, "killed");
+    let SimulatedBroker { broker, disk, store } = SimulatedBroker::new(config());
+    broker.create_topic("t", 2, no_fsync()).unwrap();
+    let killed = begin(&broker, "killed");
     write(&killed, 1, "left open");
-    let (cut, copies) = (Cut { at: disk.operations(), survival: Survival::Everything, seed: 0 }, Store::new());
+    let (cut, copies) = (Cut { at: disk.operations(), survival: Survival::Everything, seed: 0 }, TestDir::new());
     // Fail each read during the open in turn, until the one that loads the partition's producer state fails.
     let with_fault = |count: usize| {
         let (data, failing) = (copies.dir.path().join(count.to_string()), SimulatedDisk::new());
@@ -342,7 +344,7 @@ fn unreadable_partition_blocks_neither_open_nor_other_transactions() {
         error.to_string().contains("read the segment").then_some((broker, data))
     };
     let (broker, data) = (0..100).find_map(with_fault).unwrap();
-    let producer = begun(&broker, "id");
+    let producer = begin(&broker, "id");
     assert_fails!(producer.send(ProducerRecord::new("t", "refused").partition(1)).unwrap().wait(), Io);
     end(&producer, false);
     write(&producer, 0, "healthy");
@@ -350,7 +352,7 @@ fn unreadable_partition_blocks_neither_open_nor_other_transactions() {
     assert_eq!([committed(&broker, 0), committed(&broker, 1)].concat(), ["healthy"]);
     let _ = broker.close();
     let broker = open(data).unwrap();
-    let producer = begun(&broker, "killed");
+    let producer = begin(&broker, "killed");
     write(&producer, 1, "next");
     end(&producer, true);
     assert_eq!(committed(&broker, 1), ["next"]);
@@ -358,14 +360,14 @@ fn unreadable_partition_blocks_neither_open_nor_other_transactions() {
 
 #[test]
 fn callback_triggered_by_commit_can_take_backup() {
-    let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, TopicConfig::new());
-    let (producer, copies) = (begun(&broker, "id"), tempfile::tempdir().unwrap());
+    let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::with_topic(1, TopicConfig::new());
+    let (producer, copies) = (begin(&broker, "id"), tempfile::tempdir().unwrap());
     let broker = Arc::new(broker);
-    let (same, copy, (tell, told)) = (Arc::clone(&broker), copies.path().join("copy"), mpsc::channel());
+    let (same, copy, (sender, outcomes)) = (Arc::clone(&broker), copies.path().join("copy"), mpsc::channel());
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
-    ack.on_complete(move |_| tell.send(same.checkpoint(copy).map(drop)).unwrap());
+    ack.on_complete(move |_| sender.send(same.checkpoint(copy).map(drop)).unwrap());
     let committer = thread::spawn(move || producer.commit_transaction());
-    told.recv_timeout(LONG).unwrap().unwrap();
+    outcomes.recv_timeout(LONG).unwrap().unwrap();
     committer.join().unwrap().unwrap();
     assert_eq!(committed(&open(copies.path().join("copy")).unwrap(), 0), ["v"]);
 }
@@ -373,14 +375,14 @@ fn callback_triggered_by_commit_can_take_backup() {
 #[test]
 fn abort_on_full_disk_completes_before_transaction_timeout() {
     let world = with_input();
-    let producer = begun(&world.broker, "id");
+    let producer = begin(&world.broker, "id");
     fill(&world.broker, &producer, 1);
     world.disk.fail(Fault::of(OperationKind::Write).after(2).errno(28).for_ever());
     assert!(producer.abort_transaction().unwrap_err().is_retriable());
     world.disk.heal();
     assert_eq!(world.broker.partition(&tp(2)).unwrap().last_stable_offset().unwrap(), 0);
-    world.pass(LONG);
-    assert!(whole(&world.broker).unwrap().is_empty());
+    world.advance(LONG);
+    assert!(atomic_commits(&world.broker).unwrap().is_empty());
 }
 
 /// Writes transaction `number`: a record to partitions 1 and 2, and `number` as the committed offset of partition 0.
@@ -393,7 +395,7 @@ fn fill(broker: &Broker, producer: &Producer, number: Offset) {
 }
 
 /// Returns the numbers of the committed transactions, or an error if any transaction is partial or still open.
-fn whole(broker: &Broker) -> Result<Vec<Offset>, String> {
+fn atomic_commits(broker: &Broker) -> Result<Vec<Offset>, String> {
     let (one, other, offset) = (committed(broker, 1), committed(broker, 2), offset(broker));
     let numbers: Vec<Offset> = one.iter().map(|value| value.parse().unwrap()).collect();
     let mut partitions = (1..3).map(|number| broker.partition(&tp(number)).unwrap());
@@ -403,9 +405,9 @@ fn whole(broker: &Broker) -> Result<Vec<Offset>, String> {
 }
 
 /// Returns a broker with input records in partition 0 of a topic in mode `os`.
-fn with_input() -> Simulated {
-    let world = Simulated::new(BrokerConfig::new().store_reserve_bytes(0).offsets_topic_num_partitions(1));
-    world.broker.create_topic("t", 3, fast()).unwrap();
+fn with_input() -> SimulatedBroker {
+    let world = SimulatedBroker::new(BrokerConfig::new().store_reserve_bytes(0).offsets_topic_num_partitions(1));
+    world.broker.create_topic("t", 3, no_fsync()).unwrap();
     let input = ProducerRecord::new("t", "input").partition(0).durability(Durability::Fsync);
     world.broker.producer(ProducerConfig::new()).unwrap().send_all(vec![input; 9]).unwrap().wait().unwrap();
     world
@@ -413,10 +415,10 @@ fn with_input() -> Simulated {
 
 /// Cuts the power at every disk operation of three transactions, of which the second is aborted. `omitted_sync` is a sync
 /// to omit.
-fn cut_everywhere(left_out: Option<SyncPoint>) -> Result<(), String> {
-    let Simulated { broker, disk, store } = with_input();
-    let (mut from, producer) = (disk.operations(), begun(&broker, "id"));
-    if let Some(point) = left_out {
+fn cut_everywhere(omitted_sync: Option<SyncPoint>) -> Result<(), String> {
+    let SimulatedBroker { broker, disk, store } = with_input();
+    let (mut from, producer) = (disk.operations(), begin(&broker, "id"));
+    if let Some(point) = omitted_sync {
         disk.switch_off(point);
     }
     let is_long = std::env::var_os("THALWEG_LONG").is_some_and(|long| !long.is_empty());
@@ -437,7 +439,7 @@ fn cut_everywhere(left_out: Option<SyncPoint>) -> Result<(), String> {
             let data = after.path().join("data");
             disk.cut(&cut).write(store.dir.path(), &data).unwrap();
             let broker = SimulatedDisk::new().open_broker(&data, BrokerConfig::new().store_reserve_bytes(0)).unwrap();
-            let mut found = whole(&broker).map_err(|wrong| format!("{cut:?}: {wrong}"))?;
+            let mut found = atomic_commits(&broker).map_err(|wrong| format!("{cut:?}: {wrong}"))?;
             let promised = usize::from(returned[0] <= at) + usize::from(returned[2] <= at);
             if ![1, 3].starts_with(&found) || found.len() < promised {
                 return Err(format!("{cut:?}: {found:?}"));
@@ -451,11 +453,11 @@ fn cut_everywhere(left_out: Option<SyncPoint>) -> Result<(), String> {
                 continue;
             }
             // The next commit must not include leftover records of an earlier transaction.
-            let producer = begun(&broker, "id");
+            let producer = begin(&broker, "id");
             fill(&broker, &producer, 4);
             end(&producer, true);
             found.push(4);
-            assert_eq!(whole(&broker), Ok(found), "{cut:?}");
+            assert_eq!(atomic_commits(&broker), Ok(found), "{cut:?}");
         }
     }
     Ok(())
@@ -477,8 +479,8 @@ fn omitting_a_transaction_sync_is_detected() {
 #[test]
 fn commit_failing_at_any_operation_is_atomic_after_kill() {
     for count in 0.. {
-        let Simulated { broker, disk, store } = with_input();
-        let producer = begun(&broker, "id");
+        let SimulatedBroker { broker, disk, store } = with_input();
+        let producer = begin(&broker, "id");
         fill(&broker, &producer, 1);
         disk.fail(Fault::any().after(count).for_ever());
         let is_committed = producer.commit_transaction().is_ok();
@@ -486,7 +488,7 @@ fn commit_failing_at_any_operation_is_atomic_after_kill() {
         disk.kill_broker(broker);
         drop(producer);
         disk.heal();
-        let found = whole(&disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap()).unwrap();
+        let found = atomic_commits(&disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap()).unwrap();
         assert!(found == [1] || !(is_committed || was_seen), "{count}");
         if is_committed {
             return assert!(count > 8);
@@ -498,30 +500,30 @@ fn commit_failing_at_any_operation_is_atomic_after_kill() {
 fn commit_on_full_disk_completes_later() {
     for count in 0..5 {
         let world = with_input();
-        let producer = begun(&world.broker, "id");
+        let producer = begin(&world.broker, "id");
         fill(&world.broker, &producer, 1);
         world.disk.fail(Fault::of(OperationKind::Write).after(count).errno(28).for_ever());
         assert!(producer.commit_transaction().unwrap_err().is_retriable());
         world.disk.heal();
         if count > 1 {
             assert_fails!(producer.abort_transaction(), InvalidTxnState);
-            world.pass(LONG);
-            assert_eq!(whole(&world.broker).unwrap(), [1]);
+            world.advance(LONG);
+            assert_eq!(atomic_commits(&world.broker).unwrap(), [1]);
         }
         end(&producer, true);
-        assert_eq!(whole(&world.broker).unwrap(), [1]);
+        assert_eq!(atomic_commits(&world.broker).unwrap(), [1]);
     }
 }
 
 /// Defends D25.
 #[test]
 fn transactions_are_atomic_in_backups() {
-    let (store, copies, is_over) = (Store::new(), tempfile::tempdir().unwrap(), AtomicBool::new(false));
+    let (store, copies, is_over) = (TestDir::new(), tempfile::tempdir().unwrap(), AtomicBool::new(false));
     let broker = store.open_with_topic(3, TopicConfig::new());
     let copy = |number: usize| copies.path().join(number.to_string());
     thread::scope(|scope| {
         scope.spawn(|| {
-            let producer = begun(&broker, "id");
+            let producer = begin(&broker, "id");
             for number in (1..3000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
                 fill(&broker, &producer, number);
                 end(&producer, number % 3 != 0);
@@ -534,22 +536,22 @@ fn transactions_are_atomic_in_backups() {
         is_over.store(true, Ordering::Relaxed);
     });
     for number in 0..10 {
-        let found = whole(&open(copy(number)).unwrap()).unwrap();
+        let found = atomic_commits(&open(copy(number)).unwrap()).unwrap();
         assert!(found.len() > number && found.iter().all(|number| number % 3 != 0), "{found:?}");
     }
 }
 
 #[test]
 fn kafka_transaction_state_is_set_aside_and_own_state_is_recognized() {
-    let store = Store::new();
-    store.open_with_topic(1, fast()).close().unwrap();
+    let store = TestDir::new();
+    store.open_with_topic(1, no_fsync()).close().unwrap();
     let (dir, segment) = (store.dir.path(), "__transaction_state-0/00000000000000000000.log");
     fs::create_dir(dir.join("__transaction_state-0")).unwrap();
     fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1").join(segment), dir.join(segment))
         .unwrap();
     for _ in 0..2 {
         let broker = store.open();
-        let producer = begun(&broker, "id");
+        let producer = begin(&broker, "id");
         write(&producer, 0, "v");
         end(&producer, true);
         broker.close().unwrap();

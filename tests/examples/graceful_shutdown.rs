@@ -14,15 +14,15 @@ fn signal_causes_clean_shutdown_and_commit() {
     let dir = tempfile::tempdir().unwrap();
     let mut printed = 0;
     for signal in ["TERM", "INT", "TERM"] {
-        let mut example = Example::start(dir.path());
+        let mut example = ExampleProcess::start(dir.path());
         let before = printed;
-        printed = example.print_from(printed, 3);
+        printed = example.read_lines_from(printed, 3);
         example.signal(signal);
-        printed = example.print_from(printed, usize::MAX);
-        let (status, complaint) = example.end();
-        assert_eq!((status.code(), &*complaint), (Some(0), ""), "{signal}");
+        printed = example.read_lines_from(printed, usize::MAX);
+        let (status, stderr) = example.end();
+        assert_eq!((status.code(), &*stderr), (Some(0), ""), "{signal}");
         assert!(before + 3 <= printed);
-        let (clean, end, committed) = left(dir.path());
+        let (clean, end, committed) = final_state(dir.path());
         assert!(clean, "{signal}");
         assert_eq!(committed, printed, "every printed record should be committed");
         assert!(printed <= end, "{printed} of {end}");
@@ -32,12 +32,12 @@ fn signal_causes_clean_shutdown_and_commit() {
 #[test]
 fn sigkill_loses_nothing_but_leaves_unclean_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let mut example = Example::start(dir.path());
-    let printed = example.print_from(0, 3);
+    let mut example = ExampleProcess::start(dir.path());
+    let printed = example.read_lines_from(0, 3);
     example.signal("KILL");
-    let printed = example.print_from(printed, usize::MAX);
+    let printed = example.read_lines_from(printed, usize::MAX);
     assert_eq!(example.end().0.signal(), Some(9));
-    let (clean, end, committed) = left(dir.path());
+    let (clean, end, committed) = final_state(dir.path());
     assert!(!clean);
     assert!(committed <= printed && printed <= end, "{committed} {printed} {end}");
 }
@@ -46,37 +46,37 @@ fn sigkill_loses_nothing_but_leaves_unclean_directory() {
 #[test]
 fn component_error_causes_clean_shutdown_and_exit_code_1() {
     let dir = tempfile::tempdir().unwrap();
-    let mut example = Example::start(dir.path());
-    example.print_from(0, 1);
+    let mut example = ExampleProcess::start(dir.path());
+    example.read_lines_from(0, 1);
     example.stdout = None; // closes the pipe
-    let (status, complaint) = example.end();
-    assert_eq!(status.code(), Some(1), "{complaint}");
-    assert!(complaint.starts_with("graceful_shutdown: consume: ") && complaint.lines().count() == 1, "{complaint}");
-    assert!(left(dir.path()).0);
+    let (status, stderr) = example.end();
+    assert_eq!(status.code(), Some(1), "{stderr}");
+    assert!(stderr.starts_with("graceful_shutdown: consume: ") && stderr.lines().count() == 1, "{stderr}");
+    assert!(final_state(dir.path()).0);
     let broker = Broker::open(dir.path()).unwrap();
-    let (status, complaint) = Example::start(dir.path()).end();
+    let (status, stderr) = ExampleProcess::start(dir.path()).end();
     assert_eq!(status.code(), Some(1));
-    assert!(complaint.starts_with("graceful_shutdown: start: ") && complaint.contains("already open"), "{complaint}");
+    assert!(stderr.starts_with("graceful_shutdown: start: ") && stderr.contains("already open"), "{stderr}");
     broker.close().unwrap();
 }
 
 /// A running process of the example.
-struct Example {
+struct ExampleProcess {
     process: Child,
     stdout: Option<Lines<BufReader<ChildStdout>>>,
 }
 
-impl Example {
+impl ExampleProcess {
     fn start(dir: &Path) -> Self {
         let mut command = Command::new(example());
         command.arg(dir).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let stdout = BufReader::new(process.stdout.take().unwrap()).lines();
-        Example { process, stdout: Some(stdout) }
+        ExampleProcess { process, stdout: Some(stdout) }
     }
 
     /// Reads up to `count` lines, which must start at offset `from`. Returns the offset after the last line.
-    fn print_from(&mut self, from: Offset, count: usize) -> Offset {
+    fn read_lines_from(&mut self, from: Offset, count: usize) -> Offset {
         let mut next = from;
         for line in self.stdout.as_mut().unwrap().take(count) {
             assert_eq!(line.unwrap(), format!("{next} tick"));
@@ -92,14 +92,14 @@ impl Example {
 
     /// Waits for the process, and returns its exit status and standard error.
     fn end(mut self) -> (ExitStatus, String) {
-        let mut complaint = String::new();
-        self.process.stderr.take().unwrap().read_to_string(&mut complaint).unwrap();
-        (self.process.wait().unwrap(), complaint)
+        let mut stderr = String::new();
+        self.process.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
+        (self.process.wait().unwrap(), stderr)
     }
 }
 
 /// Returns whether the directory was closed cleanly, its log end offset, and the group's committed offset.
-fn left(dir: &Path) -> (bool, Offset, Offset) {
+fn final_state(dir: &Path) -> (bool, Offset, Offset) {
     let broker = Broker::open(dir).unwrap();
     let name = TopicPartition::new("ticks", 0);
     let end = broker.partition(&name).unwrap().log_end().unwrap();

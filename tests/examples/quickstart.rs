@@ -15,27 +15,27 @@ const BUNDLED: &[u8] = include_bytes!("../../examples/quickstart/quickstart.log"
 
 #[test]
 fn second_run_consumes_only_its_own_records() {
-    let bench = Bench::new();
-    let first = bench.run_ok::<&str>(&[]);
+    let workspace = Workspace::new();
+    let first = workspace.run_ok::<&str>(&[]);
     assert!(first.contains("new directory"), "{first}");
     assert!(first.contains("topic      quickstart, 4 partitions, created"), "{first}");
     assert_eq!(Summary::of(&first), Summary::complete(BUNDLED, 200));
 
-    let second = bench.run_ok::<&str>(&[]);
+    let second = workspace.run_ok::<&str>(&[]);
     assert!(second.contains("after a clean close"), "{second}");
     assert!(second.contains("already existed\n"), "{second}");
     assert_eq!(Summary::of(&second), Summary::complete(BUNDLED, 400));
-    bench.assert_log_is(&[BUNDLED, BUNDLED]);
-    assert!(bench.log(TOPIC).iter().all(|partition| !partition.is_empty()), "the sample leaves a partition empty");
+    workspace.assert_log_is(&[BUNDLED, BUNDLED]);
+    assert!(workspace.log(TOPIC).iter().all(|partition| !partition.is_empty()), "the sample leaves a partition empty");
 }
 
 #[test]
 fn each_group_consumes_every_record_once() {
-    let bench = Bench::new();
-    bench.run_ok::<&str>(&[]);
-    let other = Summary::of(&bench.run_ok(&["--group", "other"]));
+    let workspace = Workspace::new();
+    workspace.run_ok::<&str>(&[]);
+    let other = Summary::of(&workspace.run_ok(&["--group", "other"]));
     assert_eq!((other.sent.0, other.consumed.0), (200, 400));
-    let first = Summary::of(&bench.run_ok(&["--group=quickstart"]));
+    let first = Summary::of(&workspace.run_ok(&["--group=quickstart"]));
     assert_eq!((first.sent.0, first.consumed.0), (200, 400));
 }
 
@@ -55,173 +55,173 @@ fn input_lines_are_treated_as_raw_bytes() {
         (&every_byte, 4),
     ];
     for (input, count) in inputs {
-        let bench = Bench::new();
-        let file = bench.file(input);
+        let workspace = Workspace::new();
+        let file = workspace.file(input);
         for round in 1..=2 {
-            let summary = Summary::of(&bench.run_ok(&[&file]));
+            let summary = Summary::of(&workspace.run_ok(&[&file]));
             assert_eq!(summary, Summary::complete(input, round * count as u64), "{}", input.escape_ascii());
         }
-        bench.assert_log_is(&[input, input]);
+        workspace.assert_log_is(&[input, input]);
     }
 }
 
 #[test]
 fn empty_input_still_consumes_backlog() {
-    let bench = Bench::new();
-    let empty = bench.file(b"");
-    assert_eq!(Summary::of(&bench.run_ok(&[&empty])), Summary::complete(b"", 0));
-    bench.broker().close().unwrap(); // the result is a valid data directory
-    let bundled = bench.file(BUNDLED);
-    bench.run_ok(&[OsStr::new("--group"), OsStr::new("other"), bundled.as_os_str()]);
-    let empty = bench.file(b"");
-    let summary = Summary::of(&bench.run_ok(&[&empty]));
+    let workspace = Workspace::new();
+    let empty = workspace.file(b"");
+    assert_eq!(Summary::of(&workspace.run_ok(&[&empty])), Summary::complete(b"", 0));
+    workspace.broker().close().unwrap(); // the result is a valid data directory
+    let bundled = workspace.file(BUNDLED);
+    workspace.run_ok(&[OsStr::new("--group"), OsStr::new("other"), bundled.as_os_str()]);
+    let empty = workspace.file(b"");
+    let summary = Summary::of(&workspace.run_ok(&[&empty]));
     assert_eq!((summary.sent.0, summary.consumed.0), (0, 200));
 }
 
 #[test]
 fn unreadable_input_file_creates_no_directory() {
-    let bench = Bench::new();
-    let missing = bench.outside("missing.log");
-    assert_complains(&bench.run(&[&missing]), 1, &["cannot read", "missing.log", "(os error 2)"]);
-    let directory = bench.outside("");
+    let workspace = Workspace::new();
+    let missing = workspace.outside("missing.log");
+    assert_fails_with(&workspace.run(&[&missing]), 1, &["cannot read", "missing.log", "(os error 2)"]);
+    let directory = workspace.outside("");
     let reason = if cfg!(windows) { "(os error " } else { "directory" };
-    assert_complains(&bench.run(&[&directory]), 1, &["cannot read", reason]);
-    assert!(!bench.dir().exists());
+    assert_fails_with(&workspace.run(&[&directory]), 1, &["cannot read", reason]);
+    assert!(!workspace.dir().exists());
 }
 
 #[test]
 fn oversized_line_is_reported_and_other_lines_are_stored() {
-    let bench = Bench::new();
-    bench.run_ok::<&str>(&[]);
+    let workspace = Workspace::new();
+    workspace.run_ok::<&str>(&[]);
     let mut input = b"small one\nsmall two\n".to_vec();
     input.resize(input.len() + (2 << 20), b'x');
     input.extend_from_slice(b"\nsmall three\n");
-    let file = bench.file(&input);
-    assert_complains(&bench.run(&[&file]), 1, &["line 3:", "limit", "3 of 4 lines are in the log"]);
-    bench.assert_log_is(&[BUNDLED, b"small one\nsmall two\nsmall three\n"]);
+    let file = workspace.file(&input);
+    assert_fails_with(&workspace.run(&[&file]), 1, &["line 3:", "limit", "3 of 4 lines are in the log"]);
+    workspace.assert_log_is(&[BUNDLED, b"small one\nsmall two\nsmall three\n"]);
 
-    let empty = bench.file(b"");
-    assert_eq!(Summary::of(&bench.run_ok(&[&empty])).consumed.0, 3);
+    let empty = workspace.file(b"");
+    assert_eq!(Summary::of(&workspace.run_ok(&[&empty])).consumed.0, 3);
 }
 
 #[test]
 fn locked_directory_error_names_process() {
-    let bench = Bench::new();
-    bench.run_ok::<&str>(&[]);
-    let broker = bench.broker();
+    let workspace = Workspace::new();
+    workspace.run_ok::<&str>(&[]);
+    let broker = workspace.broker();
     let pid = format!("process {}", std::process::id());
-    assert_complains(&bench.run::<&str>(&[]), 1, &["already open", &pid]);
+    assert_fails_with(&workspace.run::<&str>(&[]), 1, &["already open", &pid]);
     broker.close().unwrap();
-    bench.assert_log_is(&[BUNDLED]);
-    bench.run_ok::<&str>(&[]);
+    workspace.assert_log_is(&[BUNDLED]);
+    workspace.run_ok::<&str>(&[]);
 }
 
 #[test]
 fn foreign_directory_is_rejected_and_unchanged() {
-    let bench = Bench::new();
-    fs::create_dir_all(bench.dir().join("photos")).unwrap();
-    fs::write(bench.dir().join("notes.txt"), "mine").unwrap();
-    let complaint = bench.run::<&str>(&[]);
-    assert_complains(&complaint, 1, &["not a thalweg data directory", "notes.txt"]);
-    let mut names: Vec<_> = fs::read_dir(bench.dir()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let workspace = Workspace::new();
+    fs::create_dir_all(workspace.dir().join("photos")).unwrap();
+    fs::write(workspace.dir().join("notes.txt"), "mine").unwrap();
+    let message = workspace.run::<&str>(&[]);
+    assert_fails_with(&message, 1, &["not a thalweg data directory", "notes.txt"]);
+    let mut names: Vec<_> = fs::read_dir(workspace.dir()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     names.sort();
     assert_eq!(names, ["notes.txt", "photos"]);
-    assert_eq!(fs::read(bench.dir().join("notes.txt")).unwrap(), b"mine");
+    assert_eq!(fs::read(workspace.dir().join("notes.txt")).unwrap(), b"mine");
 }
 
 #[test]
 fn empty_path_or_file_is_rejected_as_directory() {
-    let bench = Bench::new();
-    assert_complains(&quickstart(&["--dir", ""]), 1, &["path", "empty"]);
-    let file = bench.file(b"mine");
+    let workspace = Workspace::new();
+    assert_fails_with(&quickstart(&["--dir", ""]), 1, &["path", "empty"]);
+    let file = workspace.file(b"mine");
     let below = file.join("data");
     for dir in [file.as_os_str(), below.as_os_str()] {
         let output = quickstart(&[OsStr::new("--dir"), dir]);
-        assert_complains(&output, 1, &[&file.display().to_string()]);
+        assert_fails_with(&output, 1, &[&file.display().to_string()]);
     }
     assert_eq!(fs::read(&file).unwrap(), b"mine");
 }
 
 #[test]
 fn existing_directory_and_topic_are_reused() {
-    let bench = Bench::new();
-    let broker = bench.broker();
+    let workspace = Workspace::new();
+    let broker = workspace.broker();
     broker.create_topic("lines", 2, TopicConfig::new()).unwrap();
     broker.close().unwrap();
-    let stdout = bench.run_ok(&["--topic", "lines"]);
+    let stdout = workspace.run_ok(&["--topic", "lines"]);
     assert!(stdout.contains("lines, 2 partitions, already existed\n"), "{stdout}");
-    assert_eq!(bench.log("lines").iter().map(Vec::len).sum::<usize>(), 200);
+    assert_eq!(workspace.log("lines").iter().map(Vec::len).sum::<usize>(), 200);
 }
 
 #[test]
 #[cfg(unix)]
 fn unwritable_directory_reports_permission_error() {
     use std::os::unix::fs::PermissionsExt;
-    let bench = Bench::new();
-    fs::create_dir(bench.dir()).unwrap();
-    fs::set_permissions(bench.dir(), fs::Permissions::from_mode(0o555)).unwrap();
-    if fs::write(bench.dir().join("probe"), "").is_ok() {
+    let workspace = Workspace::new();
+    fs::create_dir(workspace.dir()).unwrap();
+    fs::set_permissions(workspace.dir(), fs::Permissions::from_mode(0o555)).unwrap();
+    if fs::write(workspace.dir().join("probe"), "").is_ok() {
         eprintln!("skip: this user may write to a directory of mode 555");
         return;
     }
-    assert_complains(&bench.run::<&str>(&[]), 1, &["Permission denied", &bench.dir().display().to_string()]);
-    let below = bench.dir().join("data");
+    assert_fails_with(&workspace.run::<&str>(&[]), 1, &["Permission denied", &workspace.dir().display().to_string()]);
+    let below = workspace.dir().join("data");
     let output = quickstart(&[OsStr::new("--dir"), below.as_os_str()]);
-    assert_complains(&output, 1, &["Permission denied", &below.display().to_string()]);
-    fs::set_permissions(bench.dir(), fs::Permissions::from_mode(0o755)).unwrap();
+    assert_fails_with(&output, 1, &["Permission denied", &below.display().to_string()]);
+    fs::set_permissions(workspace.dir(), fs::Permissions::from_mode(0o755)).unwrap();
 }
 
 #[test]
 fn invalid_topic_names_are_rejected() {
-    let bench = Bench::new();
-    bench.run_ok::<&str>(&[]);
+    let workspace = Workspace::new();
+    workspace.run_ok::<&str>(&[]);
     let long = "x".repeat(250);
     for name in ["", ".", "..", "two words", "sl/ash", "\u{fc}mlaut", &long] {
-        assert_complains(&bench.run(&["--topic", name]), 1, &["invalid topic name"]);
+        assert_fails_with(&workspace.run(&["--topic", name]), 1, &["invalid topic name"]);
     }
-    assert_complains(&bench.run(&["--topic", "__consumer_offsets"]), 1, &["__consumer_offsets"]);
-    bench.assert_log_is(&[BUNDLED]);
+    assert_fails_with(&workspace.run(&["--topic", "__consumer_offsets"]), 1, &["__consumer_offsets"]);
+    workspace.assert_log_is(&[BUNDLED]);
 }
 
 #[test]
 fn partition_count_is_validated_and_never_changed() {
-    let bench = Bench::new();
-    for refused in ["0", "-1", "10001", "2147483647"] {
-        assert_complains(&bench.run(&["--partitions", refused]), 1, &[refused, "partition count"]);
+    let workspace = Workspace::new();
+    for invalid in ["0", "-1", "10001", "2147483647"] {
+        assert_fails_with(&workspace.run(&["--partitions", invalid]), 1, &[invalid, "partition count"]);
     }
     for not_a_number in ["", "four", "4.0", "2147483648"] {
-        assert_complains(&bench.run(&["--partitions", not_a_number]), 2, &["--partitions", not_a_number]);
+        assert_fails_with(&workspace.run(&["--partitions", not_a_number]), 2, &["--partitions", not_a_number]);
     }
-    assert!(bench.run_ok(&["--partitions", "1"]).contains(", 1 partition, created"));
-    let kept = bench.run_ok(&["--partitions", "7"]);
+    assert!(workspace.run_ok(&["--partitions", "1"]).contains(", 1 partition, created"));
+    let kept = workspace.run_ok(&["--partitions", "7"]);
     assert!(kept.contains(", 1 partition, already existed; not changed to 7"), "{kept}");
-    assert_complains(&bench.run(&["--partitions", "0"]), 1, &["invalid partition count 0"]);
-    bench.assert_log_is(&[BUNDLED, BUNDLED]);
+    assert_fails_with(&workspace.run(&["--partitions", "0"]), 1, &["invalid partition count 0"]);
+    workspace.assert_log_is(&[BUNDLED, BUNDLED]);
 }
 
 #[test]
 fn empty_group_id_is_rejected() {
-    let bench = Bench::new();
-    assert_complains(&bench.run(&["--group", ""]), 1, &["group"]);
+    let workspace = Workspace::new();
+    assert_fails_with(&workspace.run(&["--group", ""]), 1, &["group"]);
 }
 
 #[test]
 fn help_and_usage_errors_are_printed() {
-    let bench = Bench::new();
-    let help = bench.run_ok(&["--help"]);
+    let workspace = Workspace::new();
+    let help = workspace.run_ok(&["--help"]);
     assert!(help.starts_with("usage: quickstart [--dir DIR] [--topic NAME] [--partitions N] [--group G] [FILE]\n"));
-    assert_eq!(help, bench.run_ok(&["-h"]));
-    for (arguments, complaint) in [
+    assert_eq!(help, workspace.run_ok(&["-h"]));
+    for (arguments, message) in [
         (&["--frobnicate"] as &[&str], "unknown option --frobnicate"),
         (&["--frobnicate=1"], "unknown option --frobnicate=1"),
         (&["-v"], "unknown option -v"),
         (&["--topic"], "--topic needs a value"),
         (&["one", "two"], "two is a second one"),
     ] {
-        assert_complains(&bench.run(arguments), 2, &[complaint]);
+        assert_fails_with(&workspace.run(arguments), 2, &[message]);
     }
-    assert!(!bench.dir().exists());
-    assert_complains(&bench.run(&["--", "--frobnicate"]), 1, &["cannot read --frobnicate"]);
+    assert!(!workspace.dir().exists());
+    assert_fails_with(&workspace.run(&["--", "--frobnicate"]), 1, &["cannot read --frobnicate"]);
 }
 
 #[test]
@@ -235,22 +235,22 @@ fn real_log_files_round_trip() {
     let files = entries.map(|entry| entry.unwrap().path()).filter(|path| path.extension() == Some(OsStr::new("log")));
     for file in files {
         let input = fs::read(&file).unwrap();
-        let bench = Bench::new();
+        let workspace = Workspace::new();
         for round in 1..=2 {
-            let summary = Summary::of(&bench.run_ok(&[&file]));
+            let summary = Summary::of(&workspace.run_ok(&[&file]));
             let expected = Summary::complete(&input, round * lines(&input).len() as u64);
             assert_eq!(summary, expected, "{}", file.display());
         }
-        bench.assert_log_is(&[&input, &input]);
+        workspace.assert_log_is(&[&input, &input]);
     }
 }
 
 /// A temporary directory for one data directory and input files.
-struct Bench(TempDir);
+struct Workspace(TempDir);
 
-impl Bench {
+impl Workspace {
     fn new() -> Self {
-        Bench(tempfile::tempdir().unwrap())
+        Workspace(tempfile::tempdir().unwrap())
     }
 
     /// Returns the path of the data directory, which the first run creates.
@@ -390,7 +390,7 @@ impl Summary {
 
 /// Asserts the exit status, and that standard error is one line that contains all of `parts`.
 #[track_caller]
-fn assert_complains(output: &Output, status: i32, parts: &[&str]) {
+fn assert_fails_with(output: &Output, status: i32, parts: &[&str]) {
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(status), "{stderr}");
     assert!(stderr.starts_with("quickstart: ") && stderr.lines().count() == 1, "{stderr}");

@@ -20,7 +20,7 @@ const LEN_FAILED: u64 = 4096;
 /// A mounted loop device, unmounted on drop.
 pub(crate) struct Device {
     /// Allows one device at a time. A process spawned by another test briefly inherits the files that are open here.
-    _turn: MutexGuard<'static, ()>,
+    _guard: MutexGuard<'static, ()>,
     dir: TempDir,
     /// Whether ext4 has a journal. With one, it rejects all changes after a journal write has failed. Without one, it
     /// continues as if the failed writes had reached the disk.
@@ -30,9 +30,9 @@ pub(crate) struct Device {
 impl Device {
     /// Creates and mounts a device, or returns the reason why that is not possible here.
     pub(crate) fn mount(has_journal: bool) -> Result<Self, String> {
-        static TURN: Mutex<()> = Mutex::new(());
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        let device = Device { _turn: turn, dir: tempfile::tempdir().unwrap(), has_journal };
+        static DEVICE_LOCK: Mutex<()> = Mutex::new(());
+        let guard = DEVICE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let device = Device { _guard: guard, dir: tempfile::tempdir().unwrap(), has_journal };
         let memory = device.dir.path().join("memory");
         for dir in [&memory, &device.root()] {
             fs::create_dir(dir).unwrap();
@@ -54,28 +54,28 @@ impl Device {
         if !self.has_journal {
             run(Command::new("sync").arg("-f").arg(self.root())).unwrap(); // otherwise e2fsck could not repair it
         }
-        fs::copy(self.image(), self.kept()).unwrap();
+        fs::copy(self.image(), self.saved_image()).unwrap();
         self.set_capacity(LEN_FAILED);
     }
 
     /// Restores the device to its state at the time of the failure.
     pub(crate) fn heal(&self) {
         let mut image = File::options().write(true).open(self.image()).unwrap();
-        io::copy(&mut File::open(self.kept()).unwrap(), &mut image).unwrap();
+        io::copy(&mut File::open(self.saved_image()).unwrap(), &mut image).unwrap();
         self.set_capacity(LEN);
     }
 
     /// Exhausts the backing storage, like an overcommitted thin-provisioned device. Until [`refill`](Device::refill),
     /// only blocks that were written before can be written.
-    pub(crate) fn run_dry(&self) {
-        let mut file = File::create(self.kept()).unwrap();
+    pub(crate) fn exhaust_backing_storage(&self) {
+        let mut file = File::create(self.saved_image()).unwrap();
         for step in [1 << 16, 4096] {
             while file.write_all(&vec![1; step]).is_ok() {}
         }
     }
 
     pub(crate) fn refill(&self) {
-        fs::remove_file(self.kept()).unwrap();
+        fs::remove_file(self.saved_image()).unwrap();
     }
 
     fn set_capacity(&self, bytes: u64) {
@@ -105,16 +105,16 @@ impl Device {
         self.dir.path().join("memory/image")
     }
 
-    fn kept(&self) -> PathBuf {
+    fn saved_image(&self) -> PathBuf {
         self.dir.path().join("memory/kept")
     }
 }
 
 impl Drop for Device {
     fn drop(&mut self) {
-        let umount = |lazily: &[&str], place: &Path| run(Command::new("umount").args(lazily).arg(place));
-        for place in [self.root(), self.dir.path().join("memory")] {
-            let _ = umount(&[], &place).or_else(|_| umount(&["-l"], &place)); // a failed test may still have files open
+        let umount = |lazily: &[&str], mount_point: &Path| run(Command::new("umount").args(lazily).arg(mount_point));
+        for mount_point in [self.root(), self.dir.path().join("memory")] {
+            let _ = umount(&[], &mount_point).or_else(|_| umount(&["-l"], &mount_point)); // a failed test may still have files open
         }
     }
 }

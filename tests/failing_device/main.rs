@@ -38,13 +38,13 @@ fn failed_device_keeps_synced_records_and_stops_acknowledgements() {
             let error = consumer.commit_sync_offsets(&[(name(), 200.into())]).unwrap_err();
             assert!(error.is_storage() && !error.is_retriable(), "{error}");
         }
-        assert_eq!(visible(&broker), 200);
+        assert_eq!(verified_end(&broker), 200);
         device.heal();
         // The kernel has dropped the pages that it could not write, so a later successful sync proves nothing about
         // them.
         let error = send(&producer, 200).unwrap_err();
         assert!(error.is_storage() && !error.is_retriable(), "{error}");
-        assert_eq!(visible(&broker), 200);
+        assert_eq!(verified_end(&broker), 200);
         assert_eq!(committed(&consumer), 150);
         drop((producer, consumer));
         assert!(broker.close().is_err());
@@ -53,7 +53,7 @@ fn failed_device_keeps_synced_records_and_stops_acknowledgements() {
         let broker = Broker::open(device.data()).unwrap();
         let report = broker.recovery();
         assert!(!report.clean && report.is_whole() && report.clamped_offsets == 0, "{report}");
-        let end = visible(&broker);
+        let end = verified_end(&broker);
         assert!((200..=201).contains(&end), "{end}");
         assert_eq!(committed(&self::consumer(&broker)), 150);
         assert_eq!(send(&broker.producer(ProducerConfig::new().retries(0)).unwrap(), end).unwrap().offset, end);
@@ -75,14 +75,14 @@ fn overcommitted_device_is_detected_by_sync() {
         for number in 0..200 {
             assert_eq!(send(&producer, number).unwrap().offset, number);
         }
-        device.run_dry();
-        let (refused, error) =
+        device.exhaust_backing_storage();
+        let (first_failed, error) =
             (200..100_000).find_map(|number| Some((number, send(&producer, number).err()?))).unwrap();
         assert!(error.is_storage() && !error.is_retriable(), "{error}");
         device.refill();
-        let error = send(&producer, refused).unwrap_err();
+        let error = send(&producer, first_failed).unwrap_err();
         assert!(error.is_storage() && !error.is_retriable(), "{error}");
-        assert_eq!(visible(&broker), refused);
+        assert_eq!(verified_end(&broker), first_failed);
         drop(producer);
         assert!(broker.close().is_err());
 
@@ -90,8 +90,8 @@ fn overcommitted_device_is_detected_by_sync() {
         let broker = Broker::open(device.data()).unwrap();
         let report = broker.recovery();
         assert!(!report.clean && report.is_whole(), "{report}");
-        let end = visible(&broker);
-        assert!((refused..=refused + 1).contains(&end), "{end} of {refused}");
+        let end = verified_end(&broker);
+        assert!((first_failed..=first_failed + 1).contains(&end), "{end} of {first_failed}");
         assert_eq!(send(&broker.producer(ProducerConfig::new().retries(0)).unwrap(), end).unwrap().offset, end);
         broker.close().unwrap();
     }
@@ -119,7 +119,7 @@ fn failed_background_sync_stops_acknowledgements() {
     device.remount();
     let broker = Broker::open(device.data()).unwrap();
     assert!(!broker.recovery().clean && broker.recovery().is_whole(), "{}", broker.recovery());
-    visible(&broker);
+    verified_end(&broker);
 }
 
 /// Mode `os` does not guarantee that records reach the device, but a successful close does.
@@ -142,7 +142,7 @@ fn failed_sync_during_close_leaves_unclean_shutdown() {
         device.remount();
         let broker = Broker::open(device.data()).unwrap();
         assert!(!broker.recovery().clean && broker.recovery().is_whole(), "{}", broker.recovery());
-        visible(&broker);
+        verified_end(&broker);
     }
 }
 
@@ -157,7 +157,7 @@ fn mount(has_journal: bool) -> Option<Device> {
         return None;
     }
     Device::mount(has_journal)
-        .inspect_err(|complaint| println!("skipped: cannot create a failing device here: {complaint}"))
+        .inspect_err(|reason| println!("skipped: cannot create a failing device here: {reason}"))
         .ok()
 }
 
@@ -180,7 +180,7 @@ fn value(offset: Offset) -> Vec<u8> {
 }
 
 /// Returns the high watermark, and asserts that all records below it are readable and unchanged.
-fn visible(broker: &Broker) -> Offset {
+fn verified_end(broker: &Broker) -> Offset {
     let partition = broker.partition(&name()).unwrap();
     let end = partition.high_watermark().unwrap();
     let mut offset = 0;

@@ -14,46 +14,46 @@ mod soak;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use small::{FileSystem, Small};
+use small::{FileSystem, SmallFileSystem};
 use thalweg::{
     AutoOffsetReset, Broker, Consumer, ConsumerConfig, Durability, Error, ErrorKind, FetchOptions, Offset,
     OffsetAndMetadata, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
 };
 
 /// The free space that a test leaves for its records.
-const ROOM: u64 = 2 << 20;
+const FREE_BYTES: u64 = 2 << 20;
 
 /// Defends D11.
 #[test]
 fn full_tmpfs_recovers_after_space_is_freed() {
-    everything_on(FileSystem::Tmpfs);
+    run_all_scenarios(FileSystem::Tmpfs);
 }
 
 /// Defends D11.
 #[test]
 fn full_ext4_recovers_after_space_is_freed() {
-    everything_on(FileSystem::Ext4);
+    run_all_scenarios(FileSystem::Ext4);
 }
 
 /// Defends D11.
 #[test]
 fn full_xfs_recovers_after_space_is_freed() {
-    everything_on(FileSystem::Xfs);
+    run_all_scenarios(FileSystem::Xfs);
 }
 
 /// Defends D11.
 #[test]
 fn inode_exhaustion_is_reported_and_deletion_still_works() {
-    let disk = match Small::mount(FileSystem::FewInodes) {
+    let disk = match SmallFileSystem::mount(FileSystem::FewInodes) {
         Ok(disk) => disk,
-        Err(complaint) => return println!("skipped: ext4 cannot be mounted here: {complaint}"),
+        Err(reason) => return println!("skipped: ext4 cannot be mounted here: {reason}"),
     };
     let broker = Broker::open(disk.data()).unwrap();
     for topic in ["t", "u"] {
         broker.create_topic(topic, 1, config()).unwrap();
     }
     consumer(&broker).commit_sync_offsets(&[(name(), 0.into())]).unwrap();
-    disk.take_all_inodes();
+    disk.exhaust_inodes();
     let error = broker.create_topic("new", 1, config()).unwrap_err();
     assert!(*error.kind() == ErrorKind::StorageFull && error.to_string().contains("inodes"), "{error}");
     let error = fill(&broker, 1000); // fails when the next segment needs an inode
@@ -64,7 +64,7 @@ fn inode_exhaustion_is_reported_and_deletion_still_works() {
     broker.close().unwrap();
     let broker = Broker::open(disk.data()).unwrap();
     assert!(broker.recovery().is_whole(), "{}", broker.recovery());
-    disk.take_all_inodes();
+    disk.exhaust_inodes();
     broker.delete_topic("t").unwrap();
     broker.delete_topic("u").unwrap();
     broker.create_topic("new", 1, config()).unwrap();
@@ -75,9 +75,9 @@ fn inode_exhaustion_is_reported_and_deletion_still_works() {
 /// Defends D11.
 #[test]
 fn scheduled_records_wait_for_free_space() {
-    let disk = match Small::mount(FileSystem::Tmpfs) {
+    let disk = match SmallFileSystem::mount(FileSystem::Tmpfs) {
         Ok(disk) => disk,
-        Err(complaint) => return println!("skipped: tmpfs cannot be mounted here: {complaint}"),
+        Err(reason) => return println!("skipped: tmpfs cannot be mounted here: {reason}"),
     };
     let broker = Broker::open(disk.data()).unwrap();
     broker.create_topic("t", 1, config()).unwrap();
@@ -93,9 +93,9 @@ fn scheduled_records_wait_for_free_space() {
     for number in 0..500 {
         _ = schedule(number).unwrap();
     }
-    disk.leave(ROOM);
+    disk.fill_except(FREE_BYTES);
     assert_eq!(fill(&broker, 1000).kind(), &ErrorKind::StorageFull);
-    disk.take_the_rest();
+    disk.fill_completely();
     let (error, taken) = (500..).find_map(|number| Some((schedule(number).err()?, number))).unwrap();
     assert_eq!(error.kind(), &ErrorKind::StorageFull, "{error}");
     while clock() < at + 100 {
@@ -117,28 +117,28 @@ fn scheduled_records_wait_for_free_space() {
 }
 
 #[expect(clippy::print_stdout, reason = "reports a skipped test")]
-fn everything_on(kind: FileSystem) {
-    if let Err(complaint) = Small::mount(kind) {
-        println!("skipped: {kind:?} cannot be mounted here: {complaint}");
+fn run_all_scenarios(kind: FileSystem) {
+    if let Err(reason) = SmallFileSystem::mount(kind) {
+        println!("skipped: {kind:?} cannot be mounted here: {reason}");
         return;
     }
     for durability in [Durability::Os, Durability::Fsync] {
         for preallocate in [false, true] {
-            deleting_records_makes_room(kind, config().durability(durability).preallocate(preallocate));
+            check_delete_records_frees_space(kind, config().durability(durability).preallocate(preallocate));
         }
     }
-    retention_by_size_makes_room(kind);
-    retention_by_age_makes_room_even_where_everything_goes(kind);
+    check_size_retention_frees_space(kind);
+    check_time_retention_frees_whole_log(kind);
 }
 
-fn deleting_records_makes_room(kind: FileSystem, config: TopicConfig) {
+fn check_delete_records_frees_space(kind: FileSystem, config: TopicConfig) {
     on_a_full_disk(kind, config, |broker| {
         let (start, end) = (partition(broker).log_start().unwrap(), partition(broker).high_watermark().unwrap());
         partition(broker).delete_records(start + (end - start) / 2).unwrap();
     });
 }
 
-fn retention_by_size_makes_room(kind: FileSystem) {
+fn check_size_retention_frees_space(kind: FileSystem) {
     on_a_full_disk(kind, config(), |broker| {
         // Changing the settings writes a file, which may not fit. In that case, free some space first.
         let limit = config().retention_bytes(Some(300_000));
@@ -150,13 +150,13 @@ fn retention_by_size_makes_room(kind: FileSystem) {
     });
 }
 
-fn retention_by_age_makes_room_even_where_everything_goes(kind: FileSystem) {
-    let disk = Small::mount(kind).unwrap();
+fn check_time_retention_frees_whole_log(kind: FileSystem) {
+    let disk = SmallFileSystem::mount(kind).unwrap();
     let broker = Broker::open(disk.data()).unwrap();
     broker.create_topic("t", 1, config().retention(Some(Duration::from_secs(3600)))).unwrap(); // the records have timestamps from 1970
-    disk.leave(ROOM);
+    disk.fill_except(FREE_BYTES);
     fill(&broker, 1000);
-    disk.take_the_rest();
+    disk.fill_completely();
     let end = partition(&broker).log_end().unwrap();
     assert!(broker.enforce_retention().unwrap() > 1 << 20);
     while partition(&broker).log_start().unwrap() < end {
@@ -171,18 +171,18 @@ fn retention_by_age_makes_room_even_where_everything_goes(kind: FileSystem) {
 /// Repeatedly fills a disk and frees space with `free`, and checks the records and offsets each time and after a
 /// restart.
 fn on_a_full_disk(kind: FileSystem, config: TopicConfig, free: impl Fn(&Broker)) {
-    let disk = Small::mount(kind).unwrap();
+    let disk = SmallFileSystem::mount(kind).unwrap();
     let broker = Broker::open(disk.data()).unwrap();
     broker.create_topic("t", 1, config).unwrap();
     let mut consumer = consumer(&broker);
     consumer.commit_sync_offsets(&[(name(), 0.into())]).unwrap(); // the first commit creates the offsets topic
     consumer.subscribe(&["t"]).unwrap();
-    disk.leave(ROOM);
+    disk.fill_except(FREE_BYTES);
     for len in [3000, 100, 4] {
         let error = fill(&broker, len);
         assert_eq!(error.kind(), &ErrorKind::StorageFull, "{error}");
     }
-    disk.take_the_rest();
+    disk.fill_completely();
     let mut committed = 0;
     for round in 0..3 {
         assert_eq!(fill(&broker, 4).kind(), &ErrorKind::StorageFull);

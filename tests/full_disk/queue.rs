@@ -4,29 +4,29 @@ use std::time::Duration;
 
 use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord};
 
-use crate::small::{FileSystem, Small};
+use crate::small::{FileSystem, SmallFileSystem};
 
 #[test]
 fn backlog_on_full_disk_drains_after_restart() {
     for kind in [FileSystem::Tmpfs, FileSystem::Ext4, FileSystem::Xfs] {
-        match Small::mount(kind) {
-            Ok(disk) => work_off(&disk, kind),
-            Err(complaint) => println!("skipped: {kind:?} cannot be mounted here: {complaint}"),
+        match SmallFileSystem::mount(kind) {
+            Ok(disk) => fill_and_drain(&disk, kind),
+            Err(reason) => println!("skipped: {kind:?} cannot be mounted here: {reason}"),
         }
     }
 }
 
-fn work_off(disk: &Small, kind: FileSystem) {
+fn fill_and_drain(disk: &SmallFileSystem, kind: FileSystem) {
     let push = |broker: &Broker| {
         let producer = broker.producer(ProducerConfig::new().retries(0))?;
         producer.send_all((0..100).map(|_| ProducerRecord::new("jobs", &[7; 500])))?.wait().map(drop)
     };
     let broker = Broker::open(disk.data()).unwrap();
     drop(broker.queue("jobs").unwrap());
-    disk.leave(4 << 20);
+    disk.fill_except(4 << 20);
     let error = std::iter::repeat_with(|| push(&broker)).find_map(Result::err).unwrap();
     assert_eq!(error.kind(), &ErrorKind::StorageFull, "{kind:?}: {error}");
-    disk.take_the_rest();
+    disk.fill_completely();
     broker.close().unwrap();
 
     let broker = Broker::open(disk.data()).unwrap();

@@ -18,20 +18,20 @@ pub(crate) enum FileSystem {
 }
 
 /// A small mounted file system, unmounted on drop.
-pub(crate) struct Small {
+pub(crate) struct SmallFileSystem {
     dir: TempDir,
     kind: FileSystem,
 }
 
-impl Small {
+impl SmallFileSystem {
     /// Creates and mounts a file system, or returns the reason why that is not possible here.
     pub(crate) fn mount(kind: FileSystem) -> Result<Self, String> {
-        let small = Small { dir: tempfile::tempdir().unwrap(), kind };
-        small.make_and_mount().map(|()| small)
+        let small = SmallFileSystem { dir: tempfile::tempdir().unwrap(), kind };
+        small.create_and_mount().map(|()| small)
     }
 
     /// Creates the image on a tmpfs, which makes syncs faster, and mounts it.
-    fn make_and_mount(&self) -> Result<(), String> {
+    fn create_and_mount(&self) -> Result<(), String> {
         let (make, bytes) = match self.kind {
             FileSystem::Tmpfs => (&[][..], 24 << 20),
             FileSystem::Ext4 => (&["mkfs.ext4", "-q", "-F", "-m", "0"][..], 24 << 20),
@@ -59,7 +59,7 @@ impl Small {
     }
 
     /// Allocates all free space except about `bytes`, without writing it.
-    pub(crate) fn leave(&self, bytes: u64) {
+    pub(crate) fn fill_except(&self, bytes: u64) {
         let ballast = File::options().create(true).append(true).open(self.ballast()).unwrap();
         for step in [16 << 20, 1 << 20, 1 << 16] {
             while self.reserve(ballast.metadata().unwrap().len(), step).is_ok() {}
@@ -73,13 +73,13 @@ impl Small {
     }
 
     /// Creates files until no inode is left.
-    pub(crate) fn take_all_inodes(&self) {
+    pub(crate) fn exhaust_inodes(&self) {
         let make = |number: i32| File::create(self.root().join(format!("file{number}")));
         while (0..).map(make).all(|made| made.is_ok()) {}
     }
 
     /// Fills the remaining space to the last byte, by extending an existing file.
-    pub(crate) fn take_the_rest(&self) {
+    pub(crate) fn fill_completely(&self) {
         for step in [4096, 512, 1] {
             fill(&self.ballast(), step);
         }
@@ -93,11 +93,11 @@ impl Small {
 /// Appends to a file until a write fails.
 fn fill(path: &Path, step: usize) {
     let mut file = File::options().append(true).create(true).open(path).unwrap();
-    while file.write_all(&vec![1; step]).and_then(|()| late_refusal(&file, step)).is_ok() {}
+    while file.write_all(&vec![1; step]).and_then(|()| sync_small_write(&file, step)).is_ok() {}
 }
 
 /// Syncs after single-byte writes, because some file systems accept them and run out of space only on writeback.
-fn late_refusal(file: &File, step: usize) -> io::Result<()> {
+fn sync_small_write(file: &File, step: usize) -> io::Result<()> {
     if step > 1 { Ok(()) } else { file.sync_all() }
 }
 
@@ -111,10 +111,11 @@ fn run(command: &mut Command) -> Result<(), String> {
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallFileSystem {
     fn drop(&mut self) {
-        for place in ["root", "memory"] {
-            let umount = |lazily: &[&str]| run(Command::new("umount").args(lazily).arg(self.dir.path().join(place)));
+        for mount_point in ["root", "memory"] {
+            let umount =
+                |lazily: &[&str]| run(Command::new("umount").args(lazily).arg(self.dir.path().join(mount_point)));
             let _ = umount(&[]).or_else(|_| umount(&["-l"])); // a failed test may still have files open
         }
     }

@@ -17,7 +17,7 @@ use std::{env, fs, thread};
 use thalweg::queue::{DeadLetter, Delivery, End, Queue, QueueConfig};
 use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord};
 
-use crate::small::{FileSystem, Small};
+use crate::small::{FileSystem, SmallFileSystem};
 
 /// Makes the test binary act as the child. The value is the first job id and the data directory.
 const CHILD: &str = "THALWEG_SOAK_CHILD";
@@ -28,7 +28,7 @@ const FLOOR: u64 = 5 << 20;
 /// The queue counts as stuck if a round takes this long.
 const STUCK: Duration = Duration::from_secs(120);
 
-const TIME_FOR_A_JOB: Duration = Duration::from_millis(500);
+const JOB_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the content of a job. A few are so large that their dead letters exceed `max.message.bytes`.
 fn job(id: u64) -> Vec<u8> {
@@ -49,7 +49,7 @@ fn open(dir: &Path) -> (Broker, Queue) {
     let broker = Broker::open(dir).unwrap();
     assert!(broker.recovery().is_whole(), "{}", broker.recovery());
     let config = QueueConfig::new().tries(3).first_retry_after(Duration::from_millis(5));
-    let queue = broker.queue_with("jobs", config.time_for_a_job(TIME_FOR_A_JOB)).unwrap();
+    let queue = broker.queue_with("jobs", config.time_for_a_job(JOB_TIMEOUT)).unwrap();
     (broker, queue)
 }
 
@@ -58,7 +58,7 @@ fn handle(delivery: &Delivery, postponed: &Mutex<BTreeSet<u64>>, report: impl Fn
     let (id, is_first_try) = (id_of(delivery.value()), delivery.delivery_count() == 1);
     match id % 400 {
         150 => return End::Reject("too large".to_owned()),
-        20 if is_first_try => thread::sleep(TIME_FOR_A_JOB * 3 / 2),
+        20 if is_first_try => thread::sleep(JOB_TIMEOUT * 3 / 2),
         _ if id % 31 == 1 => return End::Fail("fails every time".to_owned()),
         _ if id % 13 == 2 && is_first_try => return End::Fail("fails once".to_owned()),
         _ if id % 47 == 3 && postponed.lock().unwrap().insert(id) => return End::Postpone(Duration::from_secs(1)),
@@ -114,9 +114,9 @@ fn run_child(first_id: u64, dir: &Path) {
 }
 
 /// Kills the child, also when the test fails.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -150,15 +150,15 @@ impl History {
         let mut command = Command::new(env::current_exe().unwrap());
         command.args(["--exact", "soak::every_job_finishes_and_disk_space_is_reclaimed", "--nocapture"]);
         command.env(CHILD, format!("{} {}", round * 1_000_000, dir.display()));
-        let mut child = Killed(command.stdout(Stdio::piped()).spawn().unwrap());
+        let mut child = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
         let (sender, lines) = mpsc::channel();
         let output = BufReader::new(child.0.stdout.take().unwrap());
         thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
 
-        let (began, rejected_before, mut left) = (now(), self.rejected_pushes, 150 + round * 137 % 500);
+        let (start, rejected_before, mut left) = (now(), self.rejected_pushes, 150 + round * 137 % 500);
         while 0 < left {
             let line = lines.recv_timeout(STUCK).unwrap_or_else(|error| panic!("round {round}: {error}"));
-            assert!(now() < began + STUCK, "round {round}: the disk stays full");
+            assert!(now() < start + STUCK, "round {round}: the disk stays full");
             left -= u64::from(self.record(&line) && rejected_before < self.rejected_pushes);
         }
         drop(child);
@@ -184,11 +184,11 @@ fn every_job_finishes_and_disk_space_is_reclaimed() {
         let (first_id, dir) = role.split_once(' ').unwrap();
         return run_child(first_id.parse().unwrap(), Path::new(dir));
     }
-    let disk = match Small::mount(FileSystem::Ext4) {
+    let disk = match SmallFileSystem::mount(FileSystem::Ext4) {
         Ok(disk) => disk,
-        Err(complaint) => return println!("skipped: ext4 cannot be mounted here: {complaint}"),
+        Err(reason) => return println!("skipped: ext4 cannot be mounted here: {reason}"),
     };
-    disk.leave(12 << 20);
+    disk.fill_except(12 << 20);
     let default = if env::var_os("THALWEG_LONG").is_some() { 600 } else { 0 };
     let seconds = env::var("THALWEG_SOAK_SECONDS").map_or(default, |seconds| seconds.parse().unwrap());
     let (end, mut history, mut kills) = (now() + Duration::from_secs(seconds), History::default(), 0);
@@ -202,10 +202,10 @@ fn every_job_finishes_and_disk_space_is_reclaimed() {
     let report = |id| _ = ended.lock().unwrap().insert(id);
     thread::scope(|scope| {
         let workers = scope.spawn(|| queue.work_until_empty(3, |job| handle(job, &postponed, report)).unwrap());
-        let began = now();
+        let start = now();
         while !workers.is_finished() {
             history.dead += discard(&broker, report).unwrap_or(0); // new dead letters may need the space of earlier ones
-            if began + STUCK < now() {
+            if start + STUCK < now() {
                 queue.close(Duration::ZERO).unwrap();
             }
             thread::sleep(Duration::from_millis(100));

@@ -22,8 +22,8 @@ const SKIPPED: i32 = 77;
 /// otherwise Kafka's result is only one of several equally balanced ones.
 #[test]
 fn assignors_match_kafka_on_random_groups() {
-    let mut random = numbers();
-    let (mut questions, mut answers) = (String::new(), Vec::new());
+    let mut random = random_generator();
+    let (mut inputs, mut assignments) = (String::new(), Vec::new());
     let assignors: [&dyn PartitionAssignor; 4] =
         [&RangeAssignor, &RoundRobinAssignor, &StickyAssignor, &CooperativeStickyAssignor];
     for assignor in assignors.into_iter().cycle().take(2000) {
@@ -44,8 +44,8 @@ fn assignors_match_kafka_on_random_groups() {
                 continue; // Kafka never assigns an empty group
             }
             let assigned = assignor.assign(&counts, &members);
-            questions += &question(assignor, &counts, &members);
-            answers.push(answer(&members, &assigned));
+            inputs += &encode_input(assignor, &counts, &members);
+            assignments.push(encode_assignment(&members, &assigned));
             for (member, partitions) in members.iter_mut().zip(assigned) {
                 member.generation = Some(generation);
                 member.user_data = assignor.user_data(&partitions, Some(generation));
@@ -53,18 +53,18 @@ fn assignors_match_kafka_on_random_groups() {
             }
         }
     }
-    let Some(kafkas) = ask_kafka(&questions) else { return };
-    assert_eq!(kafkas.lines().count(), answers.len());
-    for ((question, kafkas), ours) in questions.lines().zip(kafkas.lines()).zip(answers) {
-        assert_eq!(ours, kafkas, "{question}");
+    let Some(kafka_output) = run_kafka_assignors(&inputs) else { return };
+    assert_eq!(kafka_output.lines().count(), assignments.len());
+    for ((encode_input, kafka_output), ours) in inputs.lines().zip(kafka_output.lines()).zip(assignments) {
+        assert_eq!(ours, kafka_output, "{encode_input}");
     }
 }
 
 /// Returns the output of `Assignors.java`, or prints a notice and returns `None` if Kafka is missing.
-fn ask_kafka(questions: &str) -> Option<String> {
+fn run_kafka_assignors(inputs: &str) -> Option<String> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka");
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, questions).unwrap();
+    fs::write(&file, inputs).unwrap();
     let mut command = Command::new("bash");
     command.arg(folder.join("run.sh")).arg(folder.join("Assignors.java")).stdin(file.reopen().unwrap());
     let output = command.output().unwrap();
@@ -77,7 +77,7 @@ fn ask_kafka(questions: &str) -> Option<String> {
     Some(String::from_utf8(output.stdout).unwrap())
 }
 
-fn question(
+fn encode_input(
     assignor: &dyn PartitionAssignor,
     counts: &BTreeMap<Arc<str>, i32>,
     members: &[MemberSubscription],
@@ -92,7 +92,7 @@ fn question(
     format!("{}|{counts}{}\n", assignor.name(), members.collect::<String>())
 }
 
-fn answer(members: &[MemberSubscription], assigned: &[Vec<TopicPartition>]) -> String {
+fn encode_assignment(members: &[MemberSubscription], assigned: &[Vec<TopicPartition>]) -> String {
     let members = members.iter().zip(assigned);
     let mut members: Vec<_> = members.map(|(member, owned)| format!("{}={}", member.member_id, words(owned))).collect();
     members.sort_unstable();
@@ -104,7 +104,7 @@ fn words(words: impl IntoIterator<Item: Display>) -> String {
 }
 
 /// Returns a deterministic pseudo-random generator of numbers below a given limit.
-fn numbers() -> impl FnMut(i32) -> i32 {
+fn random_generator() -> impl FnMut(i32) -> i32 {
     let mut state = 1_u64;
     move |limit| {
         state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);

@@ -95,7 +95,7 @@ pub(crate) fn segments(dir: &Path) -> BTreeMap<Offset, Vec<Header>> {
 }
 
 /// The contents of a partition at one moment.
-struct Partition {
+struct PartitionSnapshot {
     name: TopicPartition,
     uncommitted: Vec<Row>,
     committed: Vec<Row>,
@@ -104,12 +104,12 @@ struct Partition {
     active: Offset,
 }
 
-impl Partition {
-    fn look(broker: &Broker, dir: &Path, name: &TopicPartition) -> Self {
+impl PartitionSnapshot {
+    fn capture(broker: &Broker, dir: &Path, name: &TopicPartition) -> Self {
         let start = broker.partition(name).unwrap().log_start().unwrap();
         let rows = |level| read(broker, name, level, start, 700).unwrap();
         let segments = segments(&dir.join(name.to_string()));
-        Partition {
+        PartitionSnapshot {
             name: name.clone(),
             uncommitted: rows(IsolationLevel::ReadUncommitted),
             committed: rows(IsolationLevel::ReadCommitted),
@@ -120,15 +120,15 @@ impl Partition {
 
     /// Returns the batch that contains `offset`.
     fn batch(&self, offset: Offset) -> &Header {
-        let behind = self.headers.partition_point(|header| header.base_offset <= offset);
-        &self.headers[behind - 1]
+        let index_after = self.headers.partition_point(|header| header.base_offset <= offset);
+        &self.headers[index_after - 1]
     }
 
     /// Returns the records that a compaction at `now` must retain.
     fn compacted(&self, now: i64) -> Vec<Row> {
         let counted = self.uncommitted.iter().filter(|(offset, row)| *offset < self.active && outcome(row) == "counts");
         let latest: BTreeMap<_, _> = counted.map(|(offset, row)| (key(row), *offset)).collect();
-        let stays = |(offset, row): &&Row| match outcome(row) {
+        let is_retained = |(offset, row): &&Row| match outcome(row) {
             _ if self.active <= *offset => true,
             "counts" => {
                 let is_latest = key(row) != NULL && latest[key(row)] == *offset;
@@ -136,7 +136,7 @@ impl Partition {
             }
             outcome => outcome == "open",
         };
-        self.uncommitted.iter().filter(stays).cloned().collect()
+        self.uncommitted.iter().filter(is_retained).cloned().collect()
     }
 
     /// Returns the marker that ends the transaction of `batch`.
@@ -146,33 +146,36 @@ impl Partition {
     }
 
     /// Asserts that `after` is a correct result of compacting this partition at `now`.
-    fn check(&self, after: &Partition, now: i64) {
+    fn check(&self, after: &PartitionSnapshot, now: i64) {
         let name = &self.name;
         assert_eq!(after.uncommitted, self.compacted(now), "{name}");
         for rows in [&self.uncommitted, &after.uncommitted, &after.committed] {
             assert_eq!(values(rows), values(&self.committed), "{name}");
         }
         assert!(after.headers.is_sorted_by_key(|header| header.base_offset), "{name}");
-        for left in &after.headers {
-            let batch = self.batch(left.base_offset);
-            assert!(left.identity() == batch.identity(), "{name}: {left:?} of {batch:?}");
-            assert!(left.record_count <= batch.record_count, "{name}: {left:?} of {batch:?}");
+        for remaining in &after.headers {
+            let batch = self.batch(remaining.base_offset);
+            assert!(remaining.identity() == batch.identity(), "{name}: {remaining:?} of {batch:?}");
+            assert!(remaining.record_count <= batch.record_count, "{name}: {remaining:?} of {batch:?}");
             // A marker must outlive its transaction's batches and its delete horizon.
-            if left.is_in_transaction()
-                && let Some(marker) = self.marker_of(left)
+            if remaining.is_in_transaction()
+                && let Some(marker) = self.marker_of(remaining)
             {
                 assert_eq!(after.batch(marker.base_offset).base_offset, marker.base_offset, "{name}: {marker:?}");
                 assert_eq!(after.batch(marker.base_offset).record_count, 1, "{name}: {marker:?}");
             }
         }
         for marker in self.headers.iter().filter(|batch| batch.is_marker() && batch.record_count > 0) {
-            let left = after.headers.iter().find(|left| left.base_offset == marker.base_offset);
-            assert!(left.is_some_and(|left| left.record_count > 0) || marker.is_due(now), "{name}: {marker:?}");
+            let remaining = after.headers.iter().find(|remaining| remaining.base_offset == marker.base_offset);
+            assert!(
+                remaining.is_some_and(|remaining| remaining.record_count > 0) || marker.is_due(now),
+                "{name}: {marker:?}"
+            );
         }
     }
 
     /// Returns the number of markers that remain although their transactions have no batches left.
-    fn idle_markers(&self) -> usize {
+    fn obsolete_markers(&self) -> usize {
         let ended = self.headers.iter().filter(|batch| batch.is_in_transaction());
         let needed: Vec<_> = ended.filter_map(|batch| self.marker_of(batch)).collect();
         let markers = self.headers.iter().filter(|batch| batch.is_marker() && batch.record_count > 0);
@@ -185,9 +188,9 @@ impl Partition {
 pub(crate) fn compact(dir: &Path) -> usize {
     let disk = SimulatedDisk::new();
     let broker = disk.open_broker(dir, BrokerConfig::new()).unwrap();
-    let names = to_compact(&broker);
-    let look = || names.iter().map(|name| Partition::look(&broker, dir, name)).collect::<Vec<_>>();
-    let count = |partitions: &[Partition]| partitions.iter().map(|log| log.uncommitted.len()).sum::<usize>();
+    let names = enable_compaction(&broker);
+    let snapshot = || names.iter().map(|name| PartitionSnapshot::capture(&broker, dir, name)).collect::<Vec<_>>();
+    let count = |partitions: &[PartitionSnapshot]| partitions.iter().map(|log| log.uncommitted.len()).sum::<usize>();
     let mut removed = 0;
     // The first round sets the delete horizons, the second is before they expire, and the third is after. The fourth
     // passes the horizons that Kafka set. Markers are removed after their transactions, which for the last batch of a
@@ -196,16 +199,16 @@ pub(crate) fn compact(dir: &Path) -> usize {
     for (round, wait) in waits.enumerate() {
         disk.clock().advance(wait);
         send(&broker, &names, round);
-        let before = look();
+        let before = snapshot();
         let cleaned = broker.compact_now().unwrap();
-        let after = look();
+        let after = snapshot();
         for (before, after) in before.iter().zip(&after) {
             before.check(after, disk.clock().timestamp());
         }
-        let gone = count(&before) - count(&after);
-        assert!(gone <= cleaned.records_removed as usize);
-        removed += gone;
-        if round > 3 && after.iter().all(|partition| partition.idle_markers() == 0) {
+        let removed_now = count(&before) - count(&after);
+        assert!(removed_now <= cleaned.records_removed as usize);
+        removed += removed_now;
+        if round > 3 && after.iter().all(|partition| partition.obsolete_markers() == 0) {
             broker.close().unwrap();
             let found = verify(dir).unwrap();
             assert!(found.worst().is_none_or(|worst| worst == Severity::Note), "{found}"); // the fixture omits some files
@@ -216,7 +219,7 @@ pub(crate) fn compact(dir: &Path) -> usize {
 }
 
 /// Enables compaction for all topics that this build can decode, and returns their partitions.
-fn to_compact(broker: &Broker) -> Vec<TopicPartition> {
+fn enable_compaction(broker: &Broker) -> Vec<TopicPartition> {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(Durability::Os);
     let config = config.internal_segment_bytes(SEGMENT_BYTES as u64).delete_retention(DAY);
     let topics = broker.topics().into_iter().filter(|topic| !topic.name().starts_with("__")); // skips Kafka's internal topics

@@ -87,10 +87,11 @@ fn key_partitioning_matches_kafka_fixture() {
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("keys", 12, TopicConfig::new().durability(Durability::Os)).unwrap();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
-    let places = fs::read_to_string(fixture().join("places.tsv")).unwrap();
-    let places = places.lines().filter(|line| !line.starts_with('#')).map(|line| line.split_once('\t').unwrap());
+    let key_partitions = fs::read_to_string(fixture().join("places.tsv")).unwrap();
+    let key_partitions =
+        key_partitions.lines().filter(|line| !line.starts_with('#')).map(|line| line.split_once('\t').unwrap());
     let mut seen = [0; 12];
-    for (partition, key) in places {
+    for (partition, key) in key_partitions {
         let key = key.replace("\\xc3\\xbc", "ü");
         let partition: i32 = partition.parse().unwrap();
         let sent = producer.send(ProducerRecord::new("keys", "v").key(&key)).unwrap().wait().unwrap();

@@ -8,7 +8,7 @@ use thalweg::{Acks, Broker, Compression, Durability, ProducerConfig, ProducerRec
 
 /// The contents of a record, without its partition and offset.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Written {
+pub(crate) struct ExpectedRecord {
     pub(crate) timestamp: i64,
     pub(crate) key: Option<String>,
     pub(crate) value: Option<String>,
@@ -21,7 +21,7 @@ pub(crate) const PER_BATCH: i64 = 8;
 const LONG_VALUE: usize = 70_000;
 
 /// Returns record `n`, counting from 0.
-pub(crate) fn written(n: i64) -> Written {
+pub(crate) fn written(n: i64) -> ExpectedRecord {
     let key = match n % 5 {
         0 => None,
         1 => Some(String::new()),
@@ -36,7 +36,7 @@ pub(crate) fn written(n: i64) -> Written {
         1 => owned(&[("h", Some(&format!("v{n}")))]),
         _ => owned(&[("h", Some("ü")), ("h", None), ("", Some(""))]),
     };
-    Written { timestamp: T0 + 10 * n - n % 7 * 100, key, value: value(n), headers }
+    ExpectedRecord { timestamp: T0 + 10 * n - n % 7 * 100, key, value: value(n), headers }
 }
 
 fn value(n: i64) -> Option<String> {
@@ -57,7 +57,7 @@ fn value(n: i64) -> Option<String> {
 }
 
 /// Reads all records of partition 0 of `topic`, and asserts that their offsets are contiguous from 0.
-pub(crate) fn read_all(broker: &Broker, topic: &str) -> thalweg::Result<Vec<Written>> {
+pub(crate) fn read_all(broker: &Broker, topic: &str) -> thalweg::Result<Vec<ExpectedRecord>> {
     let partition = broker.partition(&TopicPartition::new(topic, 0))?;
     let mut read = Vec::new();
     while (read.len() as i64) < partition.high_watermark()? {
@@ -67,7 +67,7 @@ pub(crate) fn read_all(broker: &Broker, topic: &str) -> thalweg::Result<Vec<Writ
             let text = |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
             let headers = record.headers().map(|header| (header.key().into_owned(), text(header.value())));
             let (timestamp, headers) = (record.timestamp(), headers.collect());
-            read.push(Written { timestamp, key: text(record.key()), value: text(record.value()), headers });
+            read.push(ExpectedRecord { timestamp, key: text(record.key()), value: text(record.value()), headers });
         }
     }
     Ok(read)

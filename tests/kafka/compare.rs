@@ -13,7 +13,7 @@ pub(crate) type Row = (Offset, String);
 
 /// The listing of one partition.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Listed {
+pub(crate) struct Listing {
     pub(crate) log_start: Offset,
     pub(crate) high_watermark: Offset,
     /// The offset at which Kafka's `read_committed` consumers stop.
@@ -22,7 +22,7 @@ pub(crate) struct Listed {
     pub(crate) committed: Vec<Row>,
 }
 
-impl Listed {
+impl Listing {
     /// Returns the records that thalweg must return. Unlike Kafka's listing, these include the committed records past
     /// Kafka's last stable offset.
     pub(crate) fn expected(&self, level: IsolationLevel) -> Vec<Row> {
@@ -30,14 +30,15 @@ impl Listed {
             return self.uncommitted.clone();
         }
         let counts = |row: &str| !row.contains("outcome=aborted") && !row.contains("outcome=open");
-        let behind = self.uncommitted.iter().filter(|(offset, row)| self.last_stable <= *offset && counts(row));
-        self.committed.iter().chain(behind).cloned().collect()
+        let past_last_stable =
+            self.uncommitted.iter().filter(|(offset, row)| self.last_stable <= *offset && counts(row));
+        self.committed.iter().chain(past_last_stable).cloned().collect()
     }
 }
 
 /// Parses the listings in `dir`, by partition.
-pub(crate) fn listed(dir: &Path) -> BTreeMap<TopicPartition, Listed> {
-    let mut listed: BTreeMap<_, Listed> = BTreeMap::new();
+pub(crate) fn listed(dir: &Path) -> BTreeMap<TopicPartition, Listing> {
+    let mut listed: BTreeMap<_, Listing> = BTreeMap::new();
     for row in rows(&dir.join("ends.tsv")) {
         let [isolation, topic, number, start, end] = row.split('\t').collect::<Vec<_>>()[..] else { panic!("{row}") };
         let partition = listed.entry(TopicPartition::new(topic, number.parse().unwrap())).or_default();

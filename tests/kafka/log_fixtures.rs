@@ -294,8 +294,8 @@ fn uninitialized_kafka_share_group_uses_member_reset_policy() {
         let broker = Broker::open(dir.path()).unwrap();
         let mut other = broker.consumer(ConsumerConfig::new().group_id("shared")).unwrap();
         other.subscribe(&["orders"]).unwrap();
-        let refused = other.poll(Duration::from_secs(1)).unwrap_err();
-        assert!(matches!(refused.kind(), ErrorKind::InconsistentGroupProtocol { .. }), "{refused}");
+        let error = other.poll(Duration::from_secs(1)).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::InconsistentGroupProtocol { .. }), "{error}");
         let config = ShareConsumerConfig::new().group_id("shared").share_auto_offset_reset(reset);
         let mut consumer = broker.share_consumer(config).unwrap();
         consumer.subscribe(&["orders"]).unwrap();

@@ -10,7 +10,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crate::cleaned;
-use crate::compare::{Listed, Row, compare, is_codec_left_out, listed, read};
+use crate::compare::{Listing, Row, compare, is_codec_left_out, listed, read};
 use thalweg::{
     AutoOffsetReset, Broker, BrokerConfig, ConsumerConfig, FetchOptions, Fetcher, IsolationLevel, Offset, Partition,
     ProducerConfig, ProducerRecord, Records, RepairOptions, TopicPartition, repair,
@@ -165,7 +165,7 @@ fn repairing_checkpoint_preserves_transaction_outcomes() {
 }
 
 /// Returns the fixture's partitions that this build can decode, with Kafka's listing of each.
-fn readable(broker: &Broker) -> Vec<(TopicPartition, Listed, Arc<Partition>)> {
+fn readable(broker: &Broker) -> Vec<(TopicPartition, Listing, Arc<Partition>)> {
     let mut readable = Vec::new();
     for (name, listed) in listed(&fixture()) {
         let read = read(broker, &name, IsolationLevel::ReadUncommitted, listed.log_start, 1 << 20);
@@ -183,7 +183,7 @@ fn offsets(records: &Records) -> Vec<Offset> {
 }
 
 /// Returns the offsets that a reader must get, starting at `from`.
-fn expected(listed: &Listed, level: IsolationLevel, from: Offset) -> Vec<Offset> {
+fn expected(listed: &Listing, level: IsolationLevel, from: Offset) -> Vec<Offset> {
     listed.expected(level).into_iter().map(|(offset, _)| offset).filter(|offset| from <= *offset).collect()
 }
 
@@ -227,11 +227,11 @@ fn fetcher_matches_kafka_consumer() {
         }
         let mut read: Vec<(TopicPartition, Offset)> = Vec::new();
         loop {
-            let answers: Vec<_> = fetcher.fetch().into_iter().map(|answer| answer.unwrap()).collect();
-            if answers.iter().all(|fetched| fetched.is_empty()) {
+            let results: Vec<_> = fetcher.fetch().into_iter().map(|result| result.unwrap()).collect();
+            if results.iter().all(|fetched| fetched.is_empty()) {
                 break;
             }
-            for fetched in answers {
+            for fetched in results {
                 let records = fetched.decode(true).unwrap();
                 read.extend(offsets(&records).into_iter().map(|offset| (records.partition().clone(), offset)));
                 fetcher.seek(records.partition(), records.next_offset()).unwrap();
@@ -275,8 +275,9 @@ fn delayed_fetch_keeps_its_isolation_level() {
             for (level, from) in
                 (listed.log_start..=listed.high_watermark).flat_map(|from| LEVELS.map(|level| (level, from)))
             {
-                let there = partition.fetch(from, &FetchOptions::new()).unwrap().len();
-                let options = FetchOptions::new().isolation_level(level).min_bytes(there + 1).max_wait(Duration::MAX);
+                let available = partition.fetch(from, &FetchOptions::new()).unwrap().len();
+                let options =
+                    FetchOptions::new().isolation_level(level).min_bytes(available + 1).max_wait(Duration::MAX);
                 if is_fetcher {
                     let mut fetcher = Fetcher::new(options);
                     fetcher.add(Arc::clone(&partition), from).unwrap();

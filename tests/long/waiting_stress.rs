@@ -52,7 +52,7 @@ const BATCH: usize = 100;
 const SEGMENT: u64 = 2500;
 
 /// If no wait completes for this long, a wake-up was lost.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn concurrent_fetches_lose_no_wake_up() {
@@ -63,7 +63,7 @@ fn concurrent_fetches_lose_no_wake_up() {
     let broker = Broker::open(dir.path()).unwrap();
     let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(SEGMENT);
     broker.create_topic("t", 2 * GROUPS as i32, config).unwrap();
-    let game = Arc::new(Game::new(&broker, rounds));
+    let test = Arc::new(StressTest::new(&broker, rounds));
 
     let (ended, has_ended) = channel();
     let run = |run: Box<dyn FnOnce() + Send>| {
@@ -75,32 +75,32 @@ fn concurrent_fetches_lose_no_wake_up() {
     };
     let mut threads = Vec::new();
     for side in 0..2 {
-        let (game, producer) =
-            (Arc::clone(&game), broker.producer(ProducerConfig::new().linger(Duration::ZERO)).unwrap());
-        let appender = run(Box::new(move || game.append(side, &producer)));
+        let (test, producer) =
+            (Arc::clone(&test), broker.producer(ProducerConfig::new().linger(Duration::ZERO)).unwrap());
+        let appender = run(Box::new(move || test.append(side, &producer)));
         threads.push(appender);
     }
-    game.appenders.set(threads.iter().map(|appender| appender.thread().clone()).collect()).unwrap();
+    test.appenders.set(threads.iter().map(|appender| appender.thread().clone()).collect()).unwrap();
     threads.iter().for_each(|appender| appender.thread().unpark());
     for group in (0..GROUPS).step_by(2) {
-        let game = Arc::clone(&game);
-        threads.push(run(Box::new(move || game.block(group))));
+        let test = Arc::clone(&test);
+        threads.push(run(Box::new(move || test.block(group))));
     }
     for number in 0..EXECUTORS {
-        let game = Arc::clone(&game);
-        threads.push(run(Box::new(move || game.execute(number))));
+        let test = Arc::clone(&test);
+        threads.push(run(Box::new(move || test.execute(number))));
     }
     for _ in 0..threads.len() {
-        game.watch(|| has_ended.recv_timeout(PATIENCE));
+        test.wait_with_watchdog(|| has_ended.recv_timeout(STALL_TIMEOUT));
     }
     threads.into_iter().for_each(|thread| thread.join().unwrap());
-    say(&format!("{WAITERS} readers on {} partitions in {GROUPS} groups: {}", 2 * GROUPS, game.counts()));
-    assert!(waits as u64 <= game.waits.load(Ordering::Relaxed));
+    print_uncaptured(&format!("{WAITERS} readers on {} partitions in {GROUPS} groups: {}", 2 * GROUPS, test.counts()));
+    assert!(waits as u64 <= test.waits.load(Ordering::Relaxed));
 }
 
-struct Game {
+struct StressTest {
     rounds: usize,
-    groups: Vec<Group>,
+    groups: Vec<ReaderGroup>,
     appenders: OnceLock<Vec<Thread>>,
     /// The number of completed waits. `pending` counts the async fetches that were not ready on their first poll.
     waits: AtomicU64,
@@ -109,7 +109,7 @@ struct Game {
     woken: AtomicU64,
 }
 
-struct Group {
+struct ReaderGroup {
     partitions: [Arc<Partition>; 2],
     /// The round that is being appended, or is next.
     round: AtomicUsize,
@@ -119,34 +119,34 @@ struct Group {
 }
 
 /// A reader of one group, and the condition that it waits for.
-struct Player {
-    game: Arc<Game>,
+struct Reader {
+    test: Arc<StressTest>,
     group: usize,
     /// The first partition, the second, or both.
-    which: Which,
+    choice: PartitionChoice,
     /// The maximum number of batches that one fetch waits for.
     batches: usize,
 }
 
 #[derive(Clone, Copy)]
-enum Which {
+enum PartitionChoice {
     One(usize),
     Both,
 }
 
-impl Game {
+impl StressTest {
     fn new(broker: &Broker, rounds: usize) -> Self {
         let partition = |number: usize| broker.partition(&TopicPartition::new("t", number as i32)).unwrap();
         let group = |number: usize| {
             let size = TASKS + usize::from(number.is_multiple_of(2));
-            Group {
+            ReaderGroup {
                 partitions: [partition(2 * number), partition(2 * number + 1)],
                 round: AtomicUsize::new(0),
                 missing: AtomicUsize::new(size),
                 size,
             }
         };
-        Game {
+        StressTest {
             rounds,
             groups: (0..GROUPS).map(group).collect(),
             appenders: OnceLock::new(),
@@ -181,7 +181,7 @@ impl Game {
     }
 
     /// Records that a reader has read the whole round. The group's last reader starts the next round.
-    fn has_everything(&self, number: usize) {
+    fn finish_round(&self, number: usize) {
         let group = &self.groups[number];
         if group.missing.fetch_sub(1, Ordering::AcqRel) == 1 {
             group.missing.store(group.size, Ordering::Relaxed);
@@ -192,21 +192,22 @@ impl Game {
 
     /// Runs a blocking reader for `group`.
     fn block(self: &Arc<Self>, group: usize) {
-        let which = [Which::One(0), Which::Both, Which::One(1), Which::Both][group / 2 % 4];
-        let player = Player { game: Arc::clone(self), group, which, batches: 1 + group / 2 % BATCHES };
-        player.play_blocking();
+        let choice = [PartitionChoice::One(0), PartitionChoice::Both, PartitionChoice::One(1), PartitionChoice::Both]
+            [group / 2 % 4];
+        let reader = Reader { test: Arc::clone(self), group, choice, batches: 1 + group / 2 % BATCHES };
+        reader.run_blocking();
     }
 
     /// Polls this executor's share of the async readers until they have all finished.
     fn execute(self: &Arc<Self>, executor: usize) {
-        let queue = Arc::new(Queue::default());
-        let players = (0..GROUPS * TASKS).filter(|number| number % EXECUTORS == executor).map(|number| {
+        let queue = Arc::new(RunQueue::default());
+        let readers = (0..GROUPS * TASKS).filter(|number| number % EXECUTORS == executor).map(|number| {
             let (group, of_group) = (number / TASKS, number % TASKS);
-            let which = [Which::One(0), Which::One(1), Which::Both][of_group % 3];
-            Player { game: Arc::clone(self), group, which, batches: 1 + of_group / 3 % BATCHES }
+            let choice = [PartitionChoice::One(0), PartitionChoice::One(1), PartitionChoice::Both][of_group % 3];
+            Reader { test: Arc::clone(self), group, choice, batches: 1 + of_group / 3 % BATCHES }
         });
         type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
-        let mut tasks: Vec<Option<Task>> = players.map(|player| Some(Box::pin(player.play()) as Task)).collect();
+        let mut tasks: Vec<Option<Task>> = readers.map(|reader| Some(Box::pin(reader.run_async()) as Task)).collect();
         let wakers: Vec<_> = (0..tasks.len())
             .map(|index| Arc::new(TaskWaker { queue: Arc::clone(&queue), index, queued: AtomicBool::new(false) }))
             .collect();
@@ -238,7 +239,7 @@ impl Game {
 
     /// Calls `wait` until it succeeds. If no fetch completed during a timeout, aborts the process, because the stalled
     /// threads would never exit.
-    fn watch(&self, wait: impl Fn() -> Result<(), RecvTimeoutError>) {
+    fn wait_with_watchdog(&self, wait: impl Fn() -> Result<(), RecvTimeoutError>) {
         loop {
             let before = self.waits.load(Ordering::Relaxed);
             if wait().is_ok() {
@@ -249,10 +250,13 @@ impl Game {
                     let (round, missing) = (group.round.load(Ordering::Relaxed), group.missing.load(Ordering::Relaxed));
                     let ends = group.partitions.each_ref().map(|partition| partition.high_watermark().unwrap());
                     if round < self.rounds {
-                        say(&format!("group {number}: round {round}, {missing} of {} wait, ends {ends:?}", group.size));
+                        print_uncaptured(&format!(
+                            "group {number}: round {round}, {missing} of {} wait, ends {ends:?}",
+                            group.size
+                        ));
                     }
                 }
-                say(&format!("a wake-up was lost: no progress for {PATIENCE:?}; {}", self.counts()));
+                print_uncaptured(&format!("a wake-up was lost: no progress for {STALL_TIMEOUT:?}; {}", self.counts()));
                 std::process::abort();
             }
         }
@@ -260,24 +264,24 @@ impl Game {
 }
 
 /// Prints a line that bypasses the test harness's capture, so that it is visible after an abort.
-fn say(line: &str) {
+fn print_uncaptured(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
-impl Player {
+impl Reader {
     fn partitions(&self) -> Vec<Arc<Partition>> {
-        let partitions = &self.game.groups[self.group].partitions;
-        match self.which {
-            Which::One(side) => vec![Arc::clone(&partitions[side])],
-            Which::Both => partitions.to_vec(),
+        let partitions = &self.test.groups[self.group].partitions;
+        match self.choice {
+            PartitionChoice::One(side) => vec![Arc::clone(&partitions[side])],
+            PartitionChoice::Both => partitions.to_vec(),
         }
     }
 
     /// Returns the number of bytes to wait for while `missing` records of the round are unread.
     fn min_bytes(&self, missing: i64) -> usize {
-        let batches = match self.which {
-            Which::One(_) => self.batches,
-            Which::Both => 2 * BATCHES - self.batches + 1, // more than one partition alone can provide
+        let batches = match self.choice {
+            PartitionChoice::One(_) => self.batches,
+            PartitionChoice::Both => 2 * BATCHES - self.batches + 1, // more than one partition alone can provide
         };
         BATCH * batches.min(missing as usize)
     }
@@ -287,43 +291,44 @@ impl Player {
     }
 
     /// Checks that a fetch returned at least its `min_bytes`, and counts the wait.
-    fn note(&self, fetched: &[Fetched], missing: i64) {
+    fn record_fetch(&self, fetched: &[Fetched], missing: i64) {
         let bytes: usize = fetched.iter().map(Fetched::len).sum();
         assert!(self.min_bytes(missing) <= bytes, "{bytes} bytes are not enough");
-        self.game.waits.fetch_add(1, Ordering::Relaxed);
+        self.test.waits.fetch_add(1, Ordering::Relaxed);
     }
 
-    async fn play(self) {
+    async fn run_async(self) {
         let partitions = self.partitions();
         let mut offsets = vec![0; partitions.len()];
-        for round in 1..=self.game.rounds {
+        for round in 1..=self.test.rounds {
             while let missing @ 1.. = missing(&offsets, round) {
                 let fetched = match &partitions[..] {
                     [partition] => {
-                        let fetched = Noted {
-                            game: &self.game,
-                            of: partition.fetch_async(offsets[0], &self.options(missing)),
+                        let fetched = CountPending {
+                            test: &self.test,
+                            inner: partition.fetch_async(offsets[0], &self.options(missing)),
                             polled: false,
                         };
                         vec![fetched.await.unwrap()]
                     }
                     _ => {
                         let mut fetcher = self.fetcher(&partitions, &offsets, missing);
-                        let fetched = Noted { game: &self.game, of: fetcher.fetch_async(), polled: false }.await;
+                        let fetched =
+                            CountPending { test: &self.test, inner: fetcher.fetch_async(), polled: false }.await;
                         fetched.into_iter().map(Result::unwrap).collect()
                     }
                 };
-                self.note(&fetched, missing);
+                self.record_fetch(&fetched, missing);
                 advance(&partitions, &mut offsets, &fetched);
             }
-            self.game.has_everything(self.group);
+            self.test.finish_round(self.group);
         }
     }
 
-    fn play_blocking(self) {
+    fn run_blocking(self) {
         let partitions = self.partitions();
         let mut offsets = vec![0; partitions.len()];
-        for round in 1..=self.game.rounds {
+        for round in 1..=self.test.rounds {
             while let missing @ 1.. = missing(&offsets, round) {
                 let fetched = match &partitions[..] {
                     [partition] => vec![partition.fetch(offsets[0], &self.options(missing)).unwrap()],
@@ -332,10 +337,10 @@ impl Player {
                         fetcher.fetch().into_iter().map(Result::unwrap).collect()
                     }
                 };
-                self.note(&fetched, missing);
+                self.record_fetch(&fetched, missing);
                 advance(&partitions, &mut offsets, &fetched);
             }
-            self.game.has_everything(self.group);
+            self.test.finish_round(self.group);
         }
     }
 
@@ -362,19 +367,19 @@ fn advance(partitions: &[Arc<Partition>], offsets: &mut [Offset], fetched: &[Fet
 }
 
 /// A future wrapper that counts the fetch as pending if its first poll is not ready.
-struct Noted<'a, F> {
-    game: &'a Game,
-    of: F,
+struct CountPending<'a, F> {
+    test: &'a StressTest,
+    inner: F,
     polled: bool,
 }
 
-impl<F: Future + Unpin> Future for Noted<'_, F> {
+impl<F: Future + Unpin> Future for CountPending<'_, F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let polled = Pin::new(&mut self.of).poll(context);
+        let polled = Pin::new(&mut self.inner).poll(context);
         if polled.is_pending() && !std::mem::replace(&mut self.polled, true) {
-            self.game.pending.fetch_add(1, Ordering::Relaxed);
+            self.test.pending.fetch_add(1, Ordering::Relaxed);
         }
         polled
     }
@@ -382,20 +387,20 @@ impl<F: Future + Unpin> Future for Noted<'_, F> {
 
 /// The executor's queue of woken tasks.
 #[derive(Default)]
-struct Queue {
+struct RunQueue {
     tasks: Mutex<VecDeque<usize>>,
-    is_there: Condvar,
+    not_empty: Condvar,
 }
 
-impl Queue {
+impl RunQueue {
     fn pop(&self) -> usize {
-        let mut tasks = self.is_there.wait_while(self.tasks.lock().unwrap(), |tasks| tasks.is_empty()).unwrap();
+        let mut tasks = self.not_empty.wait_while(self.tasks.lock().unwrap(), |tasks| tasks.is_empty()).unwrap();
         tasks.pop_front().unwrap()
     }
 }
 
 struct TaskWaker {
-    queue: Arc<Queue>,
+    queue: Arc<RunQueue>,
     index: usize,
     queued: AtomicBool,
 }
@@ -408,7 +413,7 @@ impl Wake for TaskWaker {
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.queued.swap(true, Ordering::AcqRel) {
             self.queue.tasks.lock().unwrap().push_back(self.index);
-            self.queue.is_there.notify_one();
+            self.queue.not_empty.notify_one();
         }
     }
 }

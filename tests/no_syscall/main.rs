@@ -38,47 +38,47 @@ const DIRECTORY: &str = "THALWEG_TEST_DIRECTORY";
 
 #[test]
 fn satisfied_fetch_makes_no_system_call() {
-    assert_silent("fetch");
+    assert_no_syscall_or_allocation("fetch");
 }
 
 #[test]
 fn satisfied_fetch_future_makes_no_system_call() {
-    assert_silent("future");
+    assert_no_syscall_or_allocation("future");
 }
 
 #[test]
 fn decoding_records_makes_no_system_call() {
-    assert_silent("decode");
+    assert_no_syscall_or_allocation("decode");
 }
 
 #[test]
 fn harness_detects_system_calls() {
     for case in ["control: gettid", "control: segment", "control: wait"] {
-        let Some(said) = said(case) else { return };
-        assert!(!said.contains("silent"), "{case}: {said}");
+        let Some(child_output) = child_output(case) else { return };
+        assert!(!child_output.contains("silent"), "{case}: {child_output}");
     }
 }
 
 #[test]
 #[cfg(target_arch = "x86_64")]
 fn harness_detects_clock_reads() {
-    let Some(said) = said("control: clock") else { return };
-    assert!(!said.contains("silent"), "{said}");
+    let Some(child_output) = child_output("control: clock") else { return };
+    assert!(!child_output.contains("silent"), "{child_output}");
 }
 
 #[test]
 fn harness_detects_allocations() {
-    let Some(said) = said("control: allocation") else { return };
-    assert!(!said.contains("silent, 0 allocations"), "{said}");
+    let Some(child_output) = child_output("control: allocation") else { return };
+    assert!(!child_output.contains("silent, 0 allocations"), "{child_output}");
 }
 
-fn assert_silent(case: &str) {
-    let Some(said) = said(case) else { return };
-    assert!(said.contains("silent, 0 allocations"), "{case}: {said}");
+fn assert_no_syscall_or_allocation(case: &str) {
+    let Some(child_output) = child_output(case) else { return };
+    assert!(child_output.contains("silent, 0 allocations"), "{case}: {child_output}");
 }
 
 /// Runs `case` in a child process and returns its output. Returns `None` if seccomp is unavailable.
-fn said(case: &str) -> Option<String> {
+fn child_output(case: &str) -> Option<String> {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "child", "--nocapture", "--test-threads=1"])
@@ -86,13 +86,13 @@ fn said(case: &str) -> Option<String> {
         .env(DIRECTORY, dir.path())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    if said.contains("refused") {
+    let child_output = String::from_utf8_lossy(&output.stdout).into_owned();
+    if child_output.contains("refused") {
         println!("skipped: seccomp's strict mode is unavailable here");
         return None;
     }
-    assert!(said.contains("watched"), "{case}: the child did not enter strict mode: {output:?}");
-    Some(said)
+    assert!(child_output.contains("watched"), "{case}: the child did not enter strict mode: {output:?}");
+    Some(child_output)
 }
 
 /// The entry point of the child process. Does nothing in a normal test run.
@@ -104,7 +104,7 @@ fn child() {
     thread::scope(|scope| {
         scope.spawn(|| {
             tid.store(gettid(), Ordering::Release);
-            watched(&case, &partition);
+            run_case(&case, &partition);
         });
         while tid.load(Ordering::Acquire) == 0 {
             thread::yield_now();
@@ -138,7 +138,7 @@ fn open(dir: &Path) -> (Broker, Arc<Partition>) {
 }
 
 /// Runs `case` on this thread, which then exits or is killed.
-fn watched(case: &str, partition: &Arc<Partition>) {
+fn run_case(case: &str, partition: &Arc<Partition>) {
     // A fetch spans at most two segments.
     let options = FetchOptions::new().min_bytes(200).max_bytes(20_000).max_wait(Duration::from_secs(3600));
     let end = partition.high_watermark().unwrap();
@@ -146,12 +146,12 @@ fn watched(case: &str, partition: &Arc<Partition>) {
     let offset = |number: usize| (number as Offset * 977) % last;
     let fetch = |number| partition.fetch(offset(number), &options).unwrap();
     match case {
-        "fetch" => silently(|count| (0..count).for_each(|number| assert!(has_records(&fetch(number))))),
+        "fetch" => run_in_strict_mode(|count| (0..count).for_each(|number| assert!(has_records(&fetch(number))))),
         "future" => {
-            let make = |number| partition.fetch_async(offset(number), &options);
+            let new_future = |number| partition.fetch_async(offset(number), &options);
             let (mut warm, mut futures): (Vec<_>, Vec<_>) =
-                ((0..3000).map(make).collect(), (0..FETCHES).map(make).collect());
-            silently(|count| {
+                ((0..3000).map(new_future).collect(), (0..FETCHES).map(new_future).collect());
+            run_in_strict_mode(|count| {
                 let futures = if count == FETCHES { &mut futures } else { &mut warm };
                 for future in futures {
                     let polled = Pin::new(future).poll(&mut Context::from_waker(Waker::noop()));
@@ -160,7 +160,7 @@ fn watched(case: &str, partition: &Arc<Partition>) {
                 }
             });
         }
-        "decode" => silently(|count| {
+        "decode" => run_in_strict_mode(|count| {
             for number in 0..count / 10 {
                 let (fetched, offset) = (fetch(number), offset(number));
                 let records = fetched.decode(true).unwrap();
@@ -180,20 +180,20 @@ fn watched(case: &str, partition: &Arc<Partition>) {
                 assert_eq!((offset, batches.next_offset()), (records.next_offset(), fetched.next_offset()));
             }
         }),
-        "control: gettid" => silently(|_| _ = black_box(gettid())),
+        "control: gettid" => run_in_strict_mode(|_| _ = black_box(gettid())),
         "control: segment" => {
             drop(partition.fetch(last, &options));
-            watch();
+            enter_strict_mode();
             drop(black_box(partition.fetch(0, &options)));
-            end_with("silent, 0 allocations\n");
+            exit_thread_with("silent, 0 allocations\n");
         }
         "control: wait" => {
             let options = options.max_wait(Duration::from_micros(1));
-            silently(|_| drop(black_box(partition.fetch(end, &options))));
+            run_in_strict_mode(|_| drop(black_box(partition.fetch(end, &options))));
         }
         #[expect(clippy::disallowed_methods, reason = "the control case reads the clock on purpose")]
-        "control: clock" => silently(|_| _ = black_box(std::time::Instant::now())),
-        "control: allocation" => silently(|_| drop(black_box(vec![1_u8; 10]))),
+        "control: clock" => run_in_strict_mode(|_| _ = black_box(std::time::Instant::now())),
+        "control: allocation" => run_in_strict_mode(|_| drop(black_box(vec![1_u8; 10]))),
         other => panic!("unknown case {other}"),
     }
 }
@@ -207,34 +207,34 @@ fn is_right(offset: Offset, record: &thalweg::Record<'_>) -> bool {
 }
 
 /// Runs `work` once to warm up and once in strict mode. Prints the result and exits the thread.
-fn silently(mut work: impl FnMut(usize)) {
+fn run_in_strict_mode(mut work: impl FnMut(usize)) {
     work(3000);
     let before = ALLOCATIONS.get();
-    watch();
+    enter_strict_mode();
     work(FETCHES);
     let is_clean = ALLOCATIONS.get() == before;
-    end_with(if is_clean { "silent, 0 allocations\n" } else { "silent, but it allocates\n" });
+    exit_thread_with(if is_clean { "silent, 0 allocations\n" } else { "silent, but it allocates\n" });
 }
 
 /// Enters seccomp's strict mode, in which a forbidden system call kills this thread.
-fn watch() {
+fn enter_strict_mode() {
     // SAFETY: this only restricts the system calls of this thread.
     let outcome = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_STRICT) };
     if outcome != 0 {
-        end_with("refused\n");
+        exit_thread_with("refused\n");
     }
-    say("watched\n");
+    write_stdout("watched\n");
 }
 
 /// Prints `text` with a single `write` call.
-fn say(text: &str) {
+fn write_stdout(text: &str) {
     // SAFETY: the pointer is valid for `text.len()` bytes.
     unsafe { libc::write(1, text.as_ptr().cast(), text.len()) };
 }
 
 /// Prints `text`, and exits this thread with a raw `exit` call, which runs no destructors.
-fn end_with(text: &str) -> ! {
-    say(text);
+fn exit_thread_with(text: &str) -> ! {
+    write_stdout(text);
     // SAFETY: the thread does not run after this call, and the data that it borrows lives until the process ends.
     unsafe { libc::syscall(libc::SYS_exit, 0) };
     unreachable!("the thread has exited")
@@ -250,13 +250,13 @@ thread_local! {
 }
 
 /// An allocator that counts each thread's allocations, since most of them need no system call.
-struct Counting;
+struct CountingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 // SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: the caller upholds the contract of `alloc`.

@@ -30,12 +30,12 @@ const ALLOWED: &[(&str, libc::c_long)] = calls! {
 };
 
 #[cfg(target_arch = "x86_64")]
-const ALLOWED_HERE: &[(&str, libc::c_long)] = calls! {
+const ALLOWED_FOR_ARCH: &[(&str, libc::c_long)] = calls! {
     SYS_access SYS_arch_prctl SYS_fadvise64 SYS_link SYS_lstat SYS_mkdir SYS_open SYS_poll SYS_readlink SYS_rename SYS_renameat
     SYS_rmdir SYS_stat SYS_sync_file_range SYS_unlink
 };
 #[cfg(target_arch = "aarch64")]
-const ALLOWED_HERE: &[(&str, libc::c_long)] =
+const ALLOWED_FOR_ARCH: &[(&str, libc::c_long)] =
     &[("SYS_renameat", 38), ("SYS_sync_file_range", 84), ("SYS_fadvise64", 223)];
 
 const KILL: u32 = libc::SECCOMP_RET_KILL_PROCESS;
@@ -53,7 +53,7 @@ fn allow_list_is_part_of_the_system_service_set() {
     }
     let Some(set) = expand("@system-service") else { return println!("skipped: no systemd-analyze") };
     let excluded = [expand("@resources").unwrap(), expand("@privileged").unwrap()].concat();
-    for (name, _) in ALLOWED.iter().chain(ALLOWED_HERE) {
+    for (name, _) in ALLOWED.iter().chain(ALLOWED_FOR_ARCH) {
         assert!(set.iter().any(|call| call == name) && !excluded.iter().any(|call| call == name), "{name}");
     }
 }
@@ -74,8 +74,8 @@ fn filter_stops_a_call_outside_the_set() {
     let dir = directory();
     let Some(killed) = run_filtered("mincore", dir.path(), KILL) else { return };
     assert_eq!(killed.status.signal(), Some(libc::SIGSYS));
-    let refused = run_filtered("mincore", dir.path(), EPERM).unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("PermissionDenied"), "{refused:?}");
+    let denied = run_filtered("mincore", dir.path(), EPERM).unwrap();
+    assert!(String::from_utf8_lossy(&denied.stderr).contains("PermissionDenied"), "{denied:?}");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn assert_finished(case: &str, output: &Output) {
 fn run_filtered(case: &str, dir: &Path, action: u32) -> Option<Output> {
     let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
     let mut steps = vec![step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0)]; // loads the system call number
-    for (_, number) in ALLOWED.iter().chain(ALLOWED_HERE) {
+    for (_, number) in ALLOWED.iter().chain(ALLOWED_FOR_ARCH) {
         steps.push(step(libc::BPF_JMP | libc::BPF_JEQ, 1, *number as u32));
         steps.push(step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW));
     }

@@ -20,7 +20,7 @@ const LEVELS: &[&[&str]] = &[
 ];
 
 /// The dependencies that are allowed within layer 0: each module, with the modules that it may use.
-const GROUND: &[(&str, &[&str])] = &[
+const BASE_LAYER: &[(&str, &[&str])] = &[
     ("client", &["error", "sync", "types"]),
     ("clock", &["types"]),
     ("config", &["client", "error", "sync", "types"]),
@@ -49,7 +49,7 @@ const UNSAFE: &[&str] = &[
 
 #[test]
 fn modules_depend_only_on_lower_layers() {
-    let wrong: Vec<_> = sources().iter().flat_map(|(path, text)| wrong_arrows(path, text)).collect();
+    let wrong: Vec<_> = sources().iter().flat_map(|(path, text)| layering_violations(path, text)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
@@ -63,11 +63,11 @@ fn upward_dependency_is_detected() {
         ("config/topic.rs", "use crate::{error::Result, log::Log};"),
         ("log/read.rs", "use crate::Broker;"),
     ] {
-        assert_eq!(wrong_arrows(Path::new(path), line).len(), 1, "{path}: {line}");
+        assert_eq!(layering_violations(Path::new(path), line).len(), 1, "{path}: {line}");
     }
-    assert!(wrong_arrows(Path::new("log/read.rs"), "use crate::{error::Result, segment::End};").is_empty());
+    assert!(layering_violations(Path::new("log/read.rs"), "use crate::{error::Result, segment::End};").is_empty());
     assert!(
-        wrong_arrows(Path::new("log/read.rs"), "/// See [`crate::Broker`].").is_empty(),
+        layering_violations(Path::new("log/read.rs"), "/// See [`crate::Broker`].").is_empty(),
         "documentation may link to higher layers"
     );
 }
@@ -85,7 +85,7 @@ fn threads_and_unsafe_appear_only_in_listed_files() {
     }
 }
 
-fn wrong_arrows(path: &Path, text: &str) -> Vec<String> {
+fn layering_violations(path: &Path, text: &str) -> Vec<String> {
     let Some(from) = module_of(path) else { return Vec::new() };
     let mut wrong = Vec::new();
     for line in without_tests(text).lines().filter(|line| !line.trim_start().starts_with("//")) {
@@ -110,7 +110,7 @@ fn targets(rest: &str) -> Vec<String> {
 fn may_use(from: &str, to: &str) -> bool {
     let level = |module: &str| LEVELS.iter().position(|level| level.contains(&module));
     match (level(from), level(to)) {
-        (Some(0), Some(0)) => GROUND.iter().any(|(module, below)| *module == from && below.contains(&to)),
+        (Some(0), Some(0)) => BASE_LAYER.iter().any(|(module, below)| *module == from && below.contains(&to)),
         (Some(from), Some(to)) => to < from,
         // A constant at the crate root that re-exports a name from a lower module.
         _ => to == "MAX_PARTITIONS" && from == "error",

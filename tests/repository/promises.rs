@@ -10,10 +10,10 @@ use thalweg::simulation::SyncPoint;
 const MANUAL: &str = include_str!("../../src/manual/promises.md");
 
 /// Tests in these folders cover so many promises that they need no `Defends` comment.
-const NAME_NO_NUMBER: &[&str] = &["tests/long/power_cut/", "tests/long/failing_disk/", "src/sys/simulated/"];
+const EXEMPT_FOLDERS: &[&str] = &["tests/long/power_cut/", "tests/long/failing_disk/", "src/sys/simulated/"];
 
 /// The promises that each test defends, keyed by `path::function`.
-type Defended = BTreeMap<String, BTreeSet<String>>;
+type PromisesByTest = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
 fn manual_sync_table_matches_sync_points() {
@@ -28,7 +28,7 @@ fn manual_sync_table_matches_sync_points() {
 
 #[test]
 fn every_promise_lists_tests_that_declare_it() {
-    let wrong = wrong_promises(MANUAL, &sources());
+    let wrong = find_inconsistencies(MANUAL, &sources());
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
@@ -40,7 +40,7 @@ fn promise_checker_detects_each_inconsistency() {
     let source = |text: &str| BTreeMap::from([("tests/a.rs".to_owned(), text.to_owned())]);
     let good = "/// It does.\n///\n/// Defends D1.\n#[test]\nfn it_keeps() {\n";
     let row = "| D1 | `tests/a.rs::it_keeps` |\n";
-    assert_eq!(wrong_promises(&manual("", row), &source(good)), Vec::<String>::new());
+    assert_eq!(find_inconsistencies(&manual("", row), &source(good)), Vec::<String>::new());
     for (manual, text) in [
         (manual("", ""), ""),                               // no row
         (manual("- **D2** And more.\n", row), good),        // no row for one promise
@@ -54,12 +54,12 @@ fn promise_checker_detects_each_inconsistency() {
         (manual("", row), &format!("{good}}}\n\n/// Defends D1.\n#[test]\nfn unknown() {{\n")), // not in the table
         (manual("", &format!("{row}| D2 | `tests/a.rs::it_keeps` |\n")), good), // a row without a promise
     ] {
-        assert!(!wrong_promises(&manual, &source(text)).is_empty(), "{manual}\n{text}");
+        assert!(!find_inconsistencies(&manual, &source(text)).is_empty(), "{manual}\n{text}");
     }
 }
 
 /// Returns the inconsistencies between the promises, the manual's table of tests, and the tests' `Defends` comments.
-fn wrong_promises(manual: &str, sources: &BTreeMap<String, String>) -> Vec<String> {
+fn find_inconsistencies(manual: &str, sources: &BTreeMap<String, String>) -> Vec<String> {
     let mut wrong = Vec::new();
     let promises: Vec<_> = section(manual, "The promises").filter_map(promise).collect();
     let expected: Vec<_> = (1..=promises.len()).map(|number| format!("D{number}")).collect();
@@ -71,7 +71,7 @@ fn wrong_promises(manual: &str, sources: &BTreeMap<String, String>) -> Vec<Strin
     if tested != promises {
         wrong.push(format!("the table of tests has rows for {tested:?}"));
     }
-    let mut table = Defended::new();
+    let mut table = PromisesByTest::new();
     for row in &rows {
         let tests: Vec<_> = row[1].split('`').skip(1).step_by(2).collect();
         if tests.is_empty() {
@@ -81,20 +81,24 @@ fn wrong_promises(manual: &str, sources: &BTreeMap<String, String>) -> Vec<Strin
             table.entry(test.to_owned()).or_default().insert(row[0].clone());
         }
     }
-    let said: Defended = sources.iter().flat_map(|(path, text)| tests_in(path, text)).collect();
+    let declared: PromisesByTest = sources.iter().flat_map(|(path, text)| tests_in(path, text)).collect();
     for (test, promises) in &table {
-        let need_not_say = NAME_NO_NUMBER.iter().any(|folder| test.starts_with(folder));
-        match said.get(test) {
+        let is_exempt = EXEMPT_FOLDERS.iter().any(|folder| test.starts_with(folder));
+        match declared.get(test) {
             None => wrong.push(format!("there is no test {test}")),
-            Some(said) if said != promises && !need_not_say => {
-                wrong.push(format!("{test} declares {said:?}, but the table lists {promises:?}"));
+            Some(declared) if declared != promises && !is_exempt => {
+                wrong.push(format!("{test} declares {declared:?}, but the table lists {promises:?}"));
             }
             Some(_) => {}
         }
     }
-    let is_unknown = |(test, said): &(&String, &BTreeSet<String>)| !said.is_empty() && !table.contains_key(*test);
+    let is_unknown =
+        |(test, declared): &(&String, &BTreeSet<String>)| !declared.is_empty() && !table.contains_key(*test);
     wrong.extend(
-        said.iter().filter(is_unknown).map(|(test, said)| format!("the table lacks {test}, which declares {said:?}")),
+        declared
+            .iter()
+            .filter(is_unknown)
+            .map(|(test, declared)| format!("the table lacks {test}, which declares {declared:?}")),
     );
     wrong
 }
@@ -126,8 +130,9 @@ fn tests_in(path: &str, text: &str) -> Vec<(String, BTreeSet<String>)> {
         let belongs = |line: &&&str| line.starts_with("//") || line.starts_with("#[");
         let above: Vec<_> = lines[..at].iter().rev().take_while(belongs).copied().collect();
         if above.contains(&"#[test]") {
-            let said = above.iter().filter_map(|line| line.split_once("Defends ")).flat_map(|(_, list)| numbers(list));
-            tests.push((format!("{path}::{name}"), said.collect()));
+            let declared =
+                above.iter().filter_map(|line| line.split_once("Defends ")).flat_map(|(_, list)| numbers(list));
+            tests.push((format!("{path}::{name}"), declared.collect()));
         }
     }
     tests

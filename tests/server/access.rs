@@ -15,18 +15,20 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::administration::{change, create, delete_records, describe_configs, grow, metadata, reset_configs};
+use crate::administration::{
+    alter_config, create_partitions, create_topic, delete_records, describe_configs, metadata, reset_configs,
+};
 use crate::groups::{commit, delete_offset, join, join_modern};
 use crate::records::{fetched, list_offset, produced};
 use crate::wire::*;
 
 /// A temporary directory with an ACL file and a credentials file. The users are alice and bob, and each password is the
 /// name in capitals.
-struct Files(TempDir);
+struct AccessFiles(TempDir);
 
-impl Files {
+impl AccessFiles {
     fn new(rules: &str) -> Self {
-        let files = Files(tempfile::tempdir().unwrap());
+        let files = AccessFiles(tempfile::tempdir().unwrap());
         ["alice", "bob"].iter().for_each(|user| set_password(files.path("users"), user, &user.to_uppercase()).unwrap());
         fs::write(files.path("rules"), rules).unwrap();
         files
@@ -52,13 +54,14 @@ impl Files {
     }
 
     /// Creates a self-signed certificate and its key. Returns `false` if `openssl` is not installed.
-    fn certify(&self, file: &str, name: &str) -> bool {
+    fn create_certificate(&self, file: &str, name: &str) -> bool {
         let arguments = format!(
             "req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /O=test/CN={name} \
              -addext subjectAltName=DNS:localhost -keyout {file}.key -out {file}.pem"
         );
-        let made = Command::new("openssl").args(arguments.split(' ')).current_dir(self.0.path()).output();
-        made.inspect(|made| assert!(made.status.success(), "{made:?}"))
+        let output = Command::new("openssl").args(arguments.split(' ')).current_dir(self.0.path()).output();
+        output
+            .inspect(|output| assert!(output.status.success(), "{output:?}"))
             .inspect_err(|_| println!("skip: no openssl"))
             .is_ok()
     }
@@ -67,7 +70,7 @@ impl Files {
         &self,
         server: &TestServer,
         certificate: Option<&str>,
-    ) -> Wire<StreamOwned<ClientConnection, TcpStream>> {
+    ) -> WireClient<StreamOwned<ClientConnection, TcpStream>> {
         let read = |file: &str| CertificateDer::from_pem_file(self.path(&format!("{file}.pem"))).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(read("server")).unwrap();
@@ -81,62 +84,73 @@ impl Files {
             None => config.with_no_client_auth(),
         };
         let connection = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
-        Wire(StreamOwned::new(connection, Wire::to(server).0))
+        WireClient(StreamOwned::new(connection, WireClient::to(server).0))
     }
 }
 
-fn say(wire: &mut Wire<impl Read + Write>, message: &str) -> k::SaslAuthenticateResponseData {
-    wire.ask(2, &m!(SaslAuthenticateRequestData { auth_bytes: message.to_owned().into() }))
+fn sasl_authenticate(wire: &mut WireClient<impl Read + Write>, message: &str) -> k::SaslAuthenticateResponseData {
+    wire.round_trip(2, &m!(SaslAuthenticateRequestData { auth_bytes: message.to_owned().into() }))
 }
 
-fn log_in(wire: &mut Wire<impl Read + Write>, message: &str) -> Code {
-    match wire.ask(1, &m!(SaslHandshakeRequestData { mechanism: s("PLAIN") })).error_code {
-        0 => say(wire, message).error_code.into(),
+fn log_in(wire: &mut WireClient<impl Read + Write>, message: &str) -> Code {
+    match wire.round_trip(1, &m!(SaslHandshakeRequestData { mechanism: s("PLAIN") })).error_code {
+        0 => sasl_authenticate(wire, message).error_code.into(),
         code => code.into(),
     }
 }
 
-fn as_user(server: &TestServer, user: &str) -> Wire {
-    let mut wire = Wire::to(server);
+fn connect_as(server: &TestServer, user: &str) -> WireClient {
+    let mut wire = WireClient::to(server);
     assert_eq!(log_in(&mut wire, &format!("\0{user}\0{}", user.to_uppercase())), Code::None);
     wire
 }
 
-fn is_in(wire: &mut Wire<impl Read + Write>) -> bool {
+fn is_served(wire: &mut WireClient<impl Read + Write>) -> bool {
     wire.send(1, &m!(MetadataRequestData {}));
-    wire.next().is_some()
+    wire.read_frame().is_some()
 }
 
-fn topics(wire: &mut Wire<impl Read + Write>) -> Vec<String> {
-    wire.ask(1, &m!(MetadataRequestData {})).topics.into_iter().map(|topic| topic.name.unwrap().to_string()).collect()
+fn topics(wire: &mut WireClient<impl Read + Write>) -> Vec<String> {
+    wire.round_trip(1, &m!(MetadataRequestData {}))
+        .topics
+        .into_iter()
+        .map(|topic| topic.name.unwrap().to_string())
+        .collect()
 }
 
 #[test]
 fn sasl_plain_accepts_only_the_correct_password() {
-    let files = Files::new("");
+    let files = AccessFiles::new("");
     let server = serve(files.with_passwords());
-    assert!(!is_in(&mut Wire::to(&server)) && is_in(&mut as_user(&server, "alice")));
+    assert!(!is_served(&mut WireClient::to(&server)) && is_served(&mut connect_as(&server, "alice")));
     for message in ["\0alice\0BOB", "\0alice\0", "\0alice\0ALICE\0", "\0eve\0EVE", "bob\0alice\0ALICE", ""] {
-        let mut wire = Wire::to(&server);
-        assert_eq!((log_in(&mut wire, message), wire.next()), (Code::SaslAuthenticationFailed, None), "{message:?}");
+        let mut wire = WireClient::to(&server);
+        assert_eq!(
+            (log_in(&mut wire, message), wire.read_frame()),
+            (Code::SaslAuthenticationFailed, None),
+            "{message:?}"
+        );
     }
-    assert_eq!(Code::from(say(&mut Wire::to(&server), "\0alice\0ALICE").error_code), Code::IllegalSaslState);
-    assert_eq!(log_in(&mut as_user(&server, "alice"), "\0bob\0BOB"), Code::SaslAuthenticationFailed);
+    assert_eq!(
+        Code::from(sasl_authenticate(&mut WireClient::to(&server), "\0alice\0ALICE").error_code),
+        Code::IllegalSaslState
+    );
+    assert_eq!(log_in(&mut connect_as(&server, "alice"), "\0bob\0BOB"), Code::SaslAuthenticationFailed);
     let strict = serve(files.with_passwords().sasl_plain_without_tls(false));
-    assert_eq!(log_in(&mut Wire::to(&strict), "\0alice\0ALICE"), Code::UnsupportedSaslMechanism);
+    assert_eq!(log_in(&mut WireClient::to(&strict), "\0alice\0ALICE"), Code::UnsupportedSaslMechanism);
 }
 
 #[test]
 fn scram_rejects_a_wrong_proof_without_revealing_which_users_exist() {
-    let files = Files::new("");
+    let files = AccessFiles::new("");
     let server = serve(files.with_passwords());
     let [known, unknown, again] = ["alice", "eve", "eve"].map(|user| {
-        let mut wire = Wire::to(&server);
-        wire.ask(1, &m!(SaslHandshakeRequestData { mechanism: s("SCRAM-SHA-256") }));
-        let challenge = say(&mut wire, &format!("n,,n={user},r=abc")).auth_bytes;
+        let mut wire = WireClient::to(&server);
+        wire.round_trip(1, &m!(SaslHandshakeRequestData { mechanism: s("SCRAM-SHA-256") }));
+        let challenge = sasl_authenticate(&mut wire, &format!("n,,n={user},r=abc")).auth_bytes;
         let (nonce, salt) = str::from_utf8(&challenge).unwrap().split_once(',').unwrap();
-        let answer = say(&mut wire, &format!("c=biws,{nonce},p={}=", "A".repeat(43)));
-        assert_eq!((answer.error_code.into(), wire.next()), (Code::SaslAuthenticationFailed, None));
+        let response = sasl_authenticate(&mut wire, &format!("c=biws,{nonce},p={}=", "A".repeat(43)));
+        assert_eq!((response.error_code.into(), wire.read_frame()), (Code::SaslAuthenticationFailed, None));
         salt.to_owned()
     });
     assert!(known.len() == unknown.len() && unknown == again);
@@ -144,39 +158,39 @@ fn scram_rejects_a_wrong_proof_without_revealing_which_users_exist() {
 
 #[test]
 fn authentication_timeout_request_size_limit_and_session_expiry_close_connections() {
-    let (files, soon) = (Files::new(""), Duration::from_millis(100));
-    let hasty = serve(files.with_passwords().authentication_timeout(soon));
-    let mut talker = Wire::to(&hasty);
+    let (files, soon) = (AccessFiles::new(""), Duration::from_millis(100));
+    let short_timeout = serve(files.with_passwords().authentication_timeout(soon));
+    let mut talker = WireClient::to(&short_timeout);
     eventually(|| {
         talker.send(0, &m!(ApiVersionsRequestData {}));
-        talker.next().is_none()
+        talker.read_frame().is_none()
     });
-    let server = serve(files.with_passwords().authentication_timeout(2 * PATIENCE).connections_max_reauth(soon));
-    let mut large = Wire::to(&server);
+    let server = serve(files.with_passwords().authentication_timeout(2 * TEST_TIMEOUT).connections_max_reauth(soon));
+    let mut large = WireClient::to(&server);
     large.0.write_all(&100_000_u32.to_be_bytes()).unwrap();
-    assert_eq!(large.next(), None);
-    let mut alice = as_user(&server, "alice");
+    assert_eq!(large.read_frame(), None);
+    let mut alice = connect_as(&server, "alice");
     assert_eq!(log_in(&mut alice, "\0alice\0ALICE"), Code::None);
-    eventually(|| !is_in(&mut alice));
+    eventually(|| !is_served(&mut alice));
 }
 
 #[test]
 fn reloaded_users_and_acls_apply_to_open_connections() {
-    let files = Files::new("allow * all topic *");
+    let files = AccessFiles::new("allow * all topic *");
     let server = serve(files.with_passwords());
-    let [mut alice, mut bob] = ["alice", "bob"].map(|user| as_user(&server, user));
+    let [mut alice, mut bob] = ["alice", "bob"].map(|user| connect_as(&server, user));
     assert_eq!(topics(&mut alice), ["t"]);
     assert!(remove_user(files.path("users"), "bob").unwrap());
     fs::write(files.path("rules"), "# nothing").unwrap();
-    eventually(|| topics(&mut alice).is_empty() && !is_in(&mut bob));
+    eventually(|| topics(&mut alice).is_empty() && !is_served(&mut bob));
     set_password(files.path("users"), "alice", "another").unwrap();
-    eventually(|| !is_in(&mut alice));
+    eventually(|| !is_served(&mut alice));
 }
 
 #[test]
 fn bind_rejects_malformed_acls_and_credentials_readable_by_others() {
-    let (files, server) = (Files::new(""), serve(ServerConfig::new()));
-    let refusal = |file: &Path| {
+    let (files, server) = (AccessFiles::new(""), serve(ServerConfig::new()));
+    let bind_error = |file: &Path| {
         let error = Server::bind(server.broker(), files.with_passwords()).unwrap_err();
         assert_eq!(error.file(), Some(file));
         error.to_string()
@@ -197,119 +211,122 @@ fn bind_rejects_malformed_acls_and_credentials_readable_by_others() {
         "deny bob read* topic t",
     ] {
         fs::write(files.path("rules"), format!("# first\n{line}")).unwrap();
-        assert!(refusal(&files.path("rules")).contains("line 2"), "{line}");
+        assert!(bind_error(&files.path("rules")).contains("line 2"), "{line}");
     }
     #[cfg(unix)]
     for mode in [0o640, 0o604] {
         fs::set_permissions(files.path("users"), std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
-        assert!(refusal(&files.path("users")).contains("chmod 600"));
+        assert!(bind_error(&files.path("users")).contains("chmod 600"));
     }
 }
 
 #[test]
 fn deny_rule_wins_and_trailing_star_matches_a_prefix() {
-    let files = Files::new(
+    let files = AccessFiles::new(
         "\u{feff}allow User:alice read topic a*  # hers\r\ndeny * all topic \"ax\"\r\nallow * write topic t\r\n",
     );
     let server = serve(files.with_passwords());
     ["a", "ab", "ax", "ba"]
         .iter()
         .for_each(|name| drop(server.broker().create_topic(name, 1, Default::default()).unwrap()));
-    assert_eq!(topics(&mut as_user(&server, "alice")), ["a", "ab", "t"]);
-    assert_eq!(topics(&mut as_user(&server, "bob")), ["t"]);
+    assert_eq!(topics(&mut connect_as(&server, "alice")), ["a", "ab", "t"]);
+    assert_eq!(topics(&mut connect_as(&server, "bob")), ["t"]);
 }
 
 #[test]
 fn every_api_requires_its_acl_permission() {
-    type Ask = fn(&mut Wire, KafkaUuid) -> i16;
-    let calls: &[(&str, Ask)] = &[
-        ("write topic t", |wire, _| produced(wire.ask(9, &produce("t", &Bytes::new()))).error_code),
-        ("write topic *", |wire, _| wire.ask(4, &m!(InitProducerIdRequestData {})).error_code),
-        ("read topic t", |wire, _| fetched(wire.ask(12, &fetch("t", 9))).error_code),
+    type SendRequest = fn(&mut WireClient, KafkaUuid) -> i16;
+    let calls: &[(&str, SendRequest)] = &[
+        ("write topic t", |wire, _| produced(wire.round_trip(9, &produce("t", &Bytes::new()))).error_code),
+        ("write topic *", |wire, _| wire.round_trip(4, &m!(InitProducerIdRequestData {})).error_code),
+        ("read topic t", |wire, _| fetched(wire.round_trip(12, &fetch("t", 9))).error_code),
         ("read topic t", |wire, id| {
             let mut request = fetch("", 9);
             request.topics[0].topic_id = id;
-            fetched(wire.ask(13, &request)).error_code
+            fetched(wire.round_trip(13, &request)).error_code
         }),
-        ("describe topic t", |wire, _| wire.ask(8, &list_offset("t", -1)).topics[0].partitions[0].error_code),
-        ("describe topic t", |wire, _| wire.ask(13, &metadata("t")).topics[0].error_code),
+        ("describe topic t", |wire, _| wire.round_trip(8, &list_offset("t", -1)).topics[0].partitions[0].error_code),
+        ("describe topic t", |wire, _| wire.round_trip(13, &metadata("t")).topics[0].error_code),
         ("describe topic t", |wire, _| {
             let topics = vec![m!(OffsetForLeaderTopic { topic: s("t"), partitions: vec![Default::default()] })];
-            wire.ask(4, &m!(OffsetForLeaderEpochRequestData { topics })).topics[0].partitions[0].error_code
+            wire.round_trip(4, &m!(OffsetForLeaderEpochRequestData { topics })).topics[0].partitions[0].error_code
         }),
         ("describe topic t", |wire, _| {
             let topics = vec![m!(describe_topic_partitions_request::TopicRequest { name: s("t") })];
-            wire.ask(0, &m!(DescribeTopicPartitionsRequestData { topics })).topics[0].error_code
+            wire.round_trip(0, &m!(DescribeTopicPartitionsRequestData { topics })).topics[0].error_code
         }),
         ("describe topic t", |wire, _| {
             let topics = Some(vec![m!(OffsetFetchRequestTopic { name: s("t"), partition_indexes: vec![0] })]);
-            wire.ask(7, &m!(OffsetFetchRequestData { group_id: s("g"), topics })).topics[0].partitions[0].error_code
+            wire.round_trip(7, &m!(OffsetFetchRequestData { group_id: s("g"), topics })).topics[0].partitions[0]
+                .error_code
         }),
         ("delete topic t", |wire, topic_id| {
             let topics = vec![m!(DeleteTopicState { topic_id })];
-            wire.ask(6, &m!(DeleteTopicsRequestData { topics })).responses[0].error_code
+            wire.round_trip(6, &m!(DeleteTopicsRequestData { topics })).responses[0].error_code
         }),
-        ("describe group g", |wire, _| wire.ask(3, &m!(FindCoordinatorRequestData { key: s("g") })).error_code),
-        ("describe cluster", |wire, _| wire.ask(0, &m!(ListPartitionReassignmentsRequestData {})).error_code),
-        ("create topic u", |wire, _| wire.ask(13, &metadata("u")).topics[0].error_code),
-        ("create topic u", |wire, _| wire.ask(7, &create("u", 1, 1, "retention.ms")).topics[0].error_code),
-        ("alter topic t", |wire, _| wire.ask(3, &grow("t", 3)).results[0].error_code),
-        ("delete topic t", |wire, _| wire.ask(2, &delete_records("t", 0)).topics[0].partitions[0].error_code),
+        ("describe group g", |wire, _| wire.round_trip(3, &m!(FindCoordinatorRequestData { key: s("g") })).error_code),
+        ("describe cluster", |wire, _| wire.round_trip(0, &m!(ListPartitionReassignmentsRequestData {})).error_code),
+        ("create topic u", |wire, _| wire.round_trip(13, &metadata("u")).topics[0].error_code),
+        ("create topic u", |wire, _| wire.round_trip(7, &create_topic("u", 1, 1, "retention.ms")).topics[0].error_code),
+        ("alter topic t", |wire, _| wire.round_trip(3, &create_partitions("t", 3)).results[0].error_code),
+        ("delete topic t", |wire, _| wire.round_trip(2, &delete_records("t", 0)).topics[0].partitions[0].error_code),
         ("delete topic t", |wire, _| {
-            wire.ask(5, &m!(DeleteTopicsRequestData { topic_names: vec![s("t")] })).responses[0].error_code
+            wire.round_trip(5, &m!(DeleteTopicsRequestData { topic_names: vec![s("t")] })).responses[0].error_code
         }),
-        ("describe-configs topic t", |wire, _| wire.ask(4, &describe_configs(2, "t")).results[0].error_code),
-        ("alter-configs topic t", |wire, _| wire.ask(1, &change("t", 0, "retention.ms", "1")).responses[0].error_code),
-        ("alter-configs topic t", |wire, _| wire.ask(2, &reset_configs("t")).responses[0].error_code),
-        ("read group g", |wire, _| wire.ask(9, &join("g")).error_code),
-        ("read group g", |wire, _| wire.ask(5, &m!(SyncGroupRequestData { group_id: s("g") })).error_code),
-        ("read group g", |wire, _| wire.ask(4, &m!(HeartbeatRequestData { group_id: s("g") })).error_code),
-        ("read group g", |wire, _| wire.ask(5, &m!(LeaveGroupRequestData { group_id: s("g") })).error_code),
-        ("read group g", |wire, _| wire.ask(1, &join_modern("g")).error_code),
-        ("describe topic t", |wire, _| wire.ask(1, &join_modern("g")).error_code),
-        ("read group g", |wire, _| wire.ask(9, &commit("g", "t", 0)).topics[0].partitions[0].error_code),
-        ("read topic t", |wire, _| wire.ask(9, &commit("g", "t", 0)).topics[0].partitions[0].error_code),
-        ("describe group g", |wire, _| wire.ask(7, &m!(OffsetFetchRequestData { group_id: s("g") })).error_code),
+        ("describe-configs topic t", |wire, _| wire.round_trip(4, &describe_configs(2, "t")).results[0].error_code),
+        ("alter-configs topic t", |wire, _| {
+            wire.round_trip(1, &alter_config("t", 0, "retention.ms", "1")).responses[0].error_code
+        }),
+        ("alter-configs topic t", |wire, _| wire.round_trip(2, &reset_configs("t")).responses[0].error_code),
+        ("read group g", |wire, _| wire.round_trip(9, &join("g")).error_code),
+        ("read group g", |wire, _| wire.round_trip(5, &m!(SyncGroupRequestData { group_id: s("g") })).error_code),
+        ("read group g", |wire, _| wire.round_trip(4, &m!(HeartbeatRequestData { group_id: s("g") })).error_code),
+        ("read group g", |wire, _| wire.round_trip(5, &m!(LeaveGroupRequestData { group_id: s("g") })).error_code),
+        ("read group g", |wire, _| wire.round_trip(1, &join_modern("g")).error_code),
+        ("describe topic t", |wire, _| wire.round_trip(1, &join_modern("g")).error_code),
+        ("read group g", |wire, _| wire.round_trip(9, &commit("g", "t", 0)).topics[0].partitions[0].error_code),
+        ("read topic t", |wire, _| wire.round_trip(9, &commit("g", "t", 0)).topics[0].partitions[0].error_code),
+        ("describe group g", |wire, _| wire.round_trip(7, &m!(OffsetFetchRequestData { group_id: s("g") })).error_code),
         ("describe group g", |wire, _| {
-            wire.ask(0, &m!(DescribeGroupsRequestData { groups: vec![s("g")] })).groups[0].error_code
+            wire.round_trip(0, &m!(DescribeGroupsRequestData { groups: vec![s("g")] })).groups[0].error_code
         }),
         ("describe group g", |wire, _| {
-            wire.ask(0, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] })).groups[0].error_code
+            wire.round_trip(0, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] })).groups[0].error_code
         }),
-        ("delete group g", |wire, _| wire.ask(0, &delete_offset("g", "t")).error_code),
+        ("delete group g", |wire, _| wire.round_trip(0, &delete_offset("g", "t")).error_code),
         ("delete group g", |wire, _| {
-            wire.ask(2, &m!(DeleteGroupsRequestData { groups_names: vec![s("g")] })).results[0].error_code
+            wire.round_trip(2, &m!(DeleteGroupsRequestData { groups_names: vec![s("g")] })).results[0].error_code
         }),
-        ("describe cluster", |wire, _| wire.ask(4, &m!(DescribeLogDirsRequestData {})).error_code),
-        ("describe-configs cluster", |wire, _| wire.ask(4, &describe_configs(4, "")).results[0].error_code),
-        ("describe-configs cluster", |wire, _| wire.ask(1, &m!(ListConfigResourcesRequestData {})).error_code),
+        ("describe cluster", |wire, _| wire.round_trip(4, &m!(DescribeLogDirsRequestData {})).error_code),
+        ("describe-configs cluster", |wire, _| wire.round_trip(4, &describe_configs(4, "")).results[0].error_code),
+        ("describe-configs cluster", |wire, _| wire.round_trip(1, &m!(ListConfigResourcesRequestData {})).error_code),
     ];
-    let files = Files::new("");
+    let files = AccessFiles::new("");
     for (number, (permission, ask)) in calls.iter().enumerate() {
         let rules = format!("allow * all topic *\nallow * all group *\nallow * all cluster\ndeny bob {permission}");
         fs::write(files.path("rules"), rules).unwrap();
         let server = serve(files.with_passwords());
         let id = topic_id(server.broker(), "t");
-        let refused = ["bob", "alice"].map(|user| (29..=31).contains(&ask(&mut as_user(&server, user), id)));
-        assert_eq!(refused, [true, false], "call {number}: {permission}");
+        let denied = ["bob", "alice"].map(|user| (29..=31).contains(&ask(&mut connect_as(&server, user), id)));
+        assert_eq!(denied, [true, false], "call {number}: {permission}");
     }
 }
 
 #[test]
 fn trusted_client_certificate_determines_the_principal() {
-    let files = Files::new("allow alice all topic t");
+    let files = AccessFiles::new("allow alice all topic t");
     if ![("server", "server"), ("alice", "alice"), ("forged", "alice")]
         .iter()
-        .all(|(file, name)| files.certify(file, name))
+        .all(|(file, name)| files.create_certificate(file, name))
     {
         return;
     }
     let config = files.with_tls().ssl_ca_location(files.path("alice.pem"));
     let server = serve(config.clone().ssl_client_auth(ClientAuth::Required));
     let (mut alice, batch) = (files.connect(&server, Some("alice")), batch(&[1; 500_000]));
-    alice.ask(9, &produce("t", &batch));
-    assert!(fetched(alice.ask(12, &fetch("t", 0))).records == Some(batch));
-    assert!(!is_in(&mut files.connect(&server, None)) && !is_in(&mut files.connect(&server, Some("forged"))));
+    alice.round_trip(9, &produce("t", &batch));
+    assert!(fetched(alice.round_trip(12, &fetch("t", 0))).records == Some(batch));
+    assert!(!is_served(&mut files.connect(&server, None)) && !is_served(&mut files.connect(&server, Some("forged"))));
     let lenient = config.ssl_client_auth(ClientAuth::Requested);
     assert!(topics(&mut files.connect(&serve(lenient.clone()), None)).is_empty());
 
@@ -324,52 +341,55 @@ fn trusted_client_certificate_determines_the_principal() {
     assert_eq!(is_enough, [false, false, false, true]);
     assert_eq!(log_in(&mut files.connect(&serve(both), None), "\0bob\0BOB"), Code::None);
 
-    files.certify("server", "renewed");
-    eventually(|| is_in(&mut files.connect(&server, Some("alice"))));
+    files.create_certificate("server", "renewed");
+    eventually(|| is_served(&mut files.connect(&server, Some("alice"))));
 }
 
 #[test]
 fn list_groups_requires_describe_on_the_group_or_the_cluster() {
-    let files = Files::new(
+    let files = AccessFiles::new(
         "allow alice all cluster\nallow alice all topic t\nallow alice all group *\nallow bob describe group g",
     );
     let server = serve(files.with_passwords());
-    let [mut alice, mut bob] = ["alice", "bob"].map(|user| as_user(&server, user));
-    ["g", "h"].iter().for_each(|group| drop(alice.ask(9, &commit(group, "t", 0))));
-    let listed = |wire: &mut Wire| -> Vec<_> {
-        wire.ask(5, &m!(ListGroupsRequestData {})).groups.into_iter().map(|group| group.group_id).collect()
+    let [mut alice, mut bob] = ["alice", "bob"].map(|user| connect_as(&server, user));
+    ["g", "h"].iter().for_each(|group| drop(alice.round_trip(9, &commit(group, "t", 0))));
+    let listed = |wire: &mut WireClient| -> Vec<_> {
+        wire.round_trip(5, &m!(ListGroupsRequestData {})).groups.into_iter().map(|group| group.group_id).collect()
     };
     assert_eq!((listed(&mut alice).len(), listed(&mut bob)), (2, vec![s("g")]));
 }
 
 #[test]
 fn waiting_requests_fail_after_their_permission_or_user_is_removed() {
-    let files = Files::new("allow * all topic *\nallow * all group *");
+    let files = AccessFiles::new("allow * all topic *\nallow * all group *");
     let server = serve(files.with_passwords());
     let [mut reader, mut leader, mut joiner, mut bob] =
-        ["alice", "alice", "alice", "bob"].map(|user| as_user(&server, user));
+        ["alice", "alice", "alice", "bob"].map(|user| connect_as(&server, user));
     [&mut reader, &mut bob].into_iter().for_each(|wire| wire.send(12, &fetch("t", 0)));
-    leader.ask(3, &join("g"));
+    leader.round_trip(3, &join("g"));
     joiner.send(3, &join("g")); // blocks until the leader rejoins
-    eventually(|| leader.ask(0, &m!(DescribeGroupsRequestData { groups: vec![s("g")] })).groups[0].members.len() == 2);
+    eventually(|| {
+        leader.round_trip(0, &m!(DescribeGroupsRequestData { groups: vec![s("g")] })).groups[0].members.len() == 2
+    });
     remove_user(files.path("users"), "bob").unwrap();
     fs::write(files.path("rules"), "allow admin all group *").unwrap();
-    assert_eq!(bob.next(), None);
+    assert_eq!(bob.read_frame(), None);
     eventually(|| topics(&mut leader).is_empty());
 
     let partition = server.broker().partition(&thalweg::TopicPartition::new("t", 0)).unwrap();
     partition.append_batch(&batch(b"secret"), thalweg::Acks::All).unwrap();
-    let answer = fetched(reader.receive::<k::FetchRequestData>(12));
-    assert_eq!((answer.error_code.into(), answer.records), (Code::TopicAuthorizationFailed, Some(Bytes::new())));
+    let response = fetched(reader.receive::<k::FetchRequestData>(12));
+    assert_eq!((response.error_code.into(), response.records), (Code::TopicAuthorizationFailed, Some(Bytes::new())));
     server.broker().remove_group_members("g", None).unwrap();
     assert_eq!(Code::from(joiner.receive::<k::JoinGroupRequestData>(3).error_code), Code::GroupAuthorizationFailed);
 }
 
 #[test]
 fn quoted_acl_name_is_literal_and_removing_a_ca_closes_its_connections() {
-    let files = Files::new("allow \"a\"* all topic t\nallow \"*.edge,1\" all topic *\ndeny \"*.edge,1\" all topic t");
+    let files =
+        AccessFiles::new("allow \"a\"* all topic t\nallow \"*.edge,1\" all topic *\ndeny \"*.edge,1\" all topic t");
     let names = [("server", "server"), ("alice", "alice"), ("edge", "*.edge,1")];
-    if !names.iter().all(|(file, name)| files.certify(file, name)) {
+    if !names.iter().all(|(file, name)| files.create_certificate(file, name)) {
         return;
     }
     let [alice, edge] = ["alice.pem", "edge.pem"].map(|file| fs::read(files.path(file)).unwrap());
@@ -377,11 +397,11 @@ fn quoted_acl_name_is_literal_and_removing_a_ca_closes_its_connections() {
     let server =
         serve(files.with_tls().ssl_ca_location(files.path("authorities")).ssl_client_auth(ClientAuth::Required));
     server.broker().create_topic("u", 1, Default::default()).unwrap();
-    let [mut stays, mut goes] = ["alice", "edge"].map(|file| files.connect(&server, Some(file)));
-    assert_eq!([topics(&mut stays), topics(&mut goes)], [["t"], ["u"]]);
+    let [mut kept, mut revoked] = ["alice", "edge"].map(|file| files.connect(&server, Some(file)));
+    assert_eq!([topics(&mut kept), topics(&mut revoked)], [["t"], ["u"]]);
     fs::write(files.path("authorities"), alice).unwrap();
-    assert_eq!(goes.next(), None);
-    assert!(is_in(&mut stays));
+    assert_eq!(revoked.read_frame(), None);
+    assert!(is_served(&mut kept));
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub(crate) fn metadata(topic: &str) -> k::MetadataRequestData {
     m!(MetadataRequestData { topics: Some(vec![m!(MetadataRequestTopic { name: Some(s(topic)) })]) })
 }
 
-pub(crate) fn create(
+pub(crate) fn create_topic(
     topic: &str,
     num_partitions: i32,
     replication_factor: i16,
@@ -23,7 +23,7 @@ pub(crate) fn create(
     })
 }
 
-pub(crate) fn grow(topic: &str, count: i32) -> k::CreatePartitionsRequestData {
+pub(crate) fn create_partitions(topic: &str, count: i32) -> k::CreatePartitionsRequestData {
     m!(CreatePartitionsRequestData { topics: vec![m!(CreatePartitionsTopic { name: s(topic), count })] })
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn describe_configs(resource_type: i8, name: &str) -> k::DescribeConf
     })
 }
 
-pub(crate) fn change(
+pub(crate) fn alter_config(
     topic: &str,
     config_operation: i8,
     key: &str,
@@ -65,22 +65,22 @@ pub(crate) fn delete_records(topic: &str, offset: i64) -> k::DeleteRecordsReques
 #[test]
 fn metadata_request_auto_creates_topics_when_allowed() {
     let server = serve(ServerConfig::new().num_partitions(3));
-    let mut wire = Wire::to(&server);
+    let mut wire = WireClient::to(&server);
     for version in 0..=13 {
-        assert_eq!(wire.ask(version, &metadata(&format!("new-{version}"))).topics[0].partitions.len(), 3);
+        assert_eq!(wire.round_trip(version, &metadata(&format!("new-{version}"))).topics[0].partitions.len(), 3);
         let none = m!(MetadataRequestData { topics: Some(Vec::new()) });
-        assert_eq!(wire.ask(version, &none).topics.is_empty(), version > 0);
+        assert_eq!(wire.round_trip(version, &none).topics.is_empty(), version > 0);
     }
     for (request, code) in [
         (k::MetadataRequestData { allow_auto_topic_creation: false, ..metadata("u") }, Code::UnknownTopicOrPartition),
         (metadata("__consumer_offsets"), Code::UnknownTopicOrPartition),
         (metadata("../u"), Code::InvalidTopicException),
     ] {
-        assert_eq!(Code::from(wire.ask(13, &request).topics[0].error_code), code);
+        assert_eq!(Code::from(wire.round_trip(13, &request).topics[0].error_code), code);
     }
     let strict = serve(ServerConfig::new().auto_create_topics_enable(false));
     assert_eq!(
-        Code::from(Wire::to(&strict).ask(13, &metadata("u")).topics[0].error_code),
+        Code::from(WireClient::to(&strict).round_trip(13, &metadata("u")).topics[0].error_code),
         Code::UnknownTopicOrPartition
     );
 }
@@ -88,7 +88,7 @@ fn metadata_request_auto_creates_topics_when_allowed() {
 #[test]
 fn metadata_request_with_librdkafkas_trailing_bytes_is_accepted() {
     let server = serve(ServerConfig::new());
-    let mut wire = Wire::to(&server);
+    let mut wire = WireClient::to(&server);
     std::io::Write::write_all(&mut wire.0, &frame(3, 13, &[0, 0, 0, 0, 1, 0, 0])).unwrap();
     assert_eq!(wire.receive::<k::MetadataRequestData>(13).topics[0].name, Some(s("t")));
 }
@@ -97,29 +97,29 @@ fn metadata_request_with_librdkafkas_trailing_bytes_is_accepted() {
 fn topic_create_alter_and_delete_work_in_every_api_version() {
     let defaults = TopicConfig::new().max_message_bytes(7000);
     let (server, batch) = (serve(ServerConfig::new().topic_defaults(defaults.clone())), batch(b"a"));
-    let (mut wire, config) = (Wire::to(&server), || server.broker().topic("u").unwrap().config().clone());
+    let (mut wire, config) = (WireClient::to(&server), || server.broker().topic("u").unwrap().config().clone());
     for version in 0..=7 {
-        assert_eq!(wire.ask(version.max(2), &create("u", -1, -1, "retention.ms")).topics[0].error_code, 0);
-        wire.ask(version.min(3), &grow("u", 3));
+        assert_eq!(wire.round_trip(version.max(2), &create_topic("u", -1, -1, "retention.ms")).topics[0].error_code, 0);
+        wire.round_trip(version.min(3), &create_partitions("u", 3));
         assert_eq!(server.broker().topic("u").unwrap().partitions(), 3);
-        (0..2).for_each(|_| drop(wire.ask(9, &produce("u", &batch))));
-        let sizes = wire.ask(version.clamp(1, 4), &m!(DescribeLogDirsRequestData {})).results.remove(0);
+        (0..2).for_each(|_| drop(wire.round_trip(9, &produce("u", &batch))));
+        let sizes = wire.round_trip(version.clamp(1, 4), &m!(DescribeLogDirsRequestData {})).results.remove(0);
         assert_eq!(sizes.topics[1].partitions[0].partition_size as usize, 2 * batch.len());
         let starts = [1, 3, -1]
-            .map(|to| wire.ask(version.min(2), &delete_records("u", to)).topics[0].partitions[0].low_watermark);
+            .map(|to| wire.round_trip(version.min(2), &delete_records("u", to)).topics[0].partitions[0].low_watermark);
         assert_eq!(starts, [1, -1, 2]);
 
-        wire.ask(version.min(1), &change("u", 2, "cleanup.policy", "compact"));
-        wire.ask(version.min(1), &change("u", 3, "cleanup.policy", "delete"));
+        wire.round_trip(version.min(1), &alter_config("u", 2, "cleanup.policy", "compact"));
+        wire.round_trip(version.min(1), &alter_config("u", 3, "cleanup.policy", "delete"));
         assert_eq!(
             config(),
             defaults.clone().retention(Some(Duration::from_secs(5))).cleanup_policy(CleanupPolicy::Compact)
         );
-        wire.ask(version.min(1), &change("u", 1, "retention.ms", ""));
-        let mut set = wire.ask(version.clamp(1, 4), &describe_configs(2, "u")).results.remove(0).configs;
+        wire.round_trip(version.min(1), &alter_config("u", 1, "retention.ms", ""));
+        let mut set = wire.round_trip(version.clamp(1, 4), &describe_configs(2, "u")).results.remove(0).configs;
         set.retain(|entry| entry.config_source == 1);
         assert_eq!(set.iter().map(|entry| entry.name.as_str()).collect::<Vec<_>>(), ["cleanup.policy"]);
-        wire.ask(version.min(2), &reset_configs("u"));
+        wire.round_trip(version.min(2), &reset_configs("u"));
         assert_eq!(config(), defaults);
 
         let delete = match version {
@@ -128,7 +128,7 @@ fn topic_create_alter_and_delete_work_in_every_api_version() {
                 topics: vec![m!(DeleteTopicState { topic_id: topic_id(server.broker(), "u") })]
             }),
         };
-        let codes = [(); 2].map(|()| wire.ask(version.clamp(1, 6), &delete).responses[0].error_code);
+        let codes = [(); 2].map(|()| wire.round_trip(version.clamp(1, 6), &delete).responses[0].error_code);
         assert_eq!(codes, [0, if version < 6 { 3 } else { 100 }]);
     }
 }
@@ -136,30 +136,37 @@ fn topic_create_alter_and_delete_work_in_every_api_version() {
 #[test]
 fn rejected_and_validate_only_requests_change_nothing() {
     let server = serve(ServerConfig::new());
-    let mut wire = Wire::to(&server);
-    let (mut twice, mut elsewhere) = (create("u", 1, 1, "retention.ms"), create("u", -1, -1, "retention.ms"));
+    let mut wire = WireClient::to(&server);
+    let (mut twice, mut elsewhere) =
+        (create_topic("u", 1, 1, "retention.ms"), create_topic("u", -1, -1, "retention.ms"));
     twice.topics.extend_from_within(..);
     elsewhere.topics[0].assignments = vec![m!(CreatableReplicaAssignment { broker_ids: vec![77] })];
     for (request, code) in [
-        (create("t", 1, 1, "retention.ms"), Code::TopicAlreadyExists),
-        (create("u", 0, 1, "retention.ms"), Code::InvalidPartitions),
-        (create("u", i32::MAX, 1, "retention.ms"), Code::InvalidPartitions),
-        (create("u", 1, 3, "retention.ms"), Code::InvalidReplicationFactor),
-        (create("u", 1, 1, "retension.ms"), Code::InvalidConfig),
-        (create("__consumer_offsets", 1, 1, "retention.ms"), Code::InvalidTopicException),
+        (create_topic("t", 1, 1, "retention.ms"), Code::TopicAlreadyExists),
+        (create_topic("u", 0, 1, "retention.ms"), Code::InvalidPartitions),
+        (create_topic("u", i32::MAX, 1, "retention.ms"), Code::InvalidPartitions),
+        (create_topic("u", 1, 3, "retention.ms"), Code::InvalidReplicationFactor),
+        (create_topic("u", 1, 1, "retension.ms"), Code::InvalidConfig),
+        (create_topic("__consumer_offsets", 1, 1, "retention.ms"), Code::InvalidTopicException),
         (twice, Code::InvalidRequest),
         (elsewhere, Code::InvalidReplicaAssignment),
-        (k::CreateTopicsRequestData { validate_only: true, ..create("u", 1, 1, "retention.ms") }, Code::None),
+        (k::CreateTopicsRequestData { validate_only: true, ..create_topic("u", 1, 1, "retention.ms") }, Code::None),
     ] {
-        assert_eq!(Code::from(wire.ask(7, &request).topics[0].error_code), code);
+        assert_eq!(Code::from(wire.round_trip(7, &request).topics[0].error_code), code);
     }
-    assert_eq!(Code::from(wire.ask(3, &grow("t", 2)).results[0].error_code), Code::InvalidPartitions);
     assert_eq!(
-        Code::from(wire.ask(1, &change("t", 2, "retention.ms", "1")).responses[0].error_code),
+        Code::from(wire.round_trip(3, &create_partitions("t", 2)).results[0].error_code),
+        Code::InvalidPartitions
+    );
+    assert_eq!(
+        Code::from(wire.round_trip(1, &alter_config("t", 2, "retention.ms", "1")).responses[0].error_code),
         Code::InvalidConfig
     );
-    wire.ask(3, &k::CreatePartitionsRequestData { validate_only: true, ..grow("t", 3) });
-    wire.ask(1, &k::IncrementalAlterConfigsRequestData { validate_only: true, ..change("t", 0, "retention.ms", "1") });
+    wire.round_trip(3, &k::CreatePartitionsRequestData { validate_only: true, ..create_partitions("t", 3) });
+    wire.round_trip(
+        1,
+        &k::IncrementalAlterConfigsRequestData { validate_only: true, ..alter_config("t", 0, "retention.ms", "1") },
+    );
     let [topic] = &server.broker().topics()[..] else { panic!("no further topic should have been created") };
     assert_eq!((topic.partitions(), topic.config()), (2, &TopicConfig::new()));
 }
@@ -168,11 +175,11 @@ fn rejected_and_validate_only_requests_change_nothing() {
 fn describe_topic_partitions_pages_list_each_partition_once() {
     let server = serve(ServerConfig::new());
     server.broker().create_topic("u", 3, TopicConfig::new()).unwrap();
-    let mut wire = Wire::to(&server);
+    let mut wire = WireClient::to(&server);
     for response_partition_limit in 1..=6 {
         let (mut request, mut seen) = (m!(DescribeTopicPartitionsRequestData { response_partition_limit }), Vec::new());
         for _ in 0..5_u32.div_ceil(response_partition_limit as u32) {
-            let page = wire.ask(0, &request);
+            let page = wire.round_trip(0, &request);
             for topic in &page.topics {
                 seen.extend(
                     topic

@@ -46,88 +46,90 @@ pub(crate) fn delete_offset(group: &str, topic: &str) -> k::OffsetDeleteRequestD
 }
 
 /// Returns the offset that group `g` has committed for partition 0 of `t`.
-fn committed(wire: &mut Wire, version: i16) -> i64 {
+fn committed(wire: &mut WireClient, version: i16) -> i64 {
     if version < 8 {
         let topics = Some(vec![m!(OffsetFetchRequestTopic { name: s("t"), partition_indexes: vec![0] })]);
-        return wire.ask(version, &m!(OffsetFetchRequestData { group_id: s("g"), topics })).topics[0].partitions[0]
-            .committed_offset;
+        return wire.round_trip(version, &m!(OffsetFetchRequestData { group_id: s("g"), topics })).topics[0].partitions
+            [0]
+        .committed_offset;
     }
     let groups = vec![m!(OffsetFetchRequestGroup { group_id: s("g") })];
-    wire.ask(version, &m!(OffsetFetchRequestData { groups })).groups[0].topics[0].partitions[0].committed_offset
+    wire.round_trip(version, &m!(OffsetFetchRequestData { groups })).groups[0].topics[0].partitions[0].committed_offset
 }
 
 /// Joins group `g` as its only member and leader. Returns the member's heartbeat request.
-fn lead(wire: &mut Wire, version: i16) -> k::HeartbeatRequestData {
-    let mut joined = wire.ask(version, &join("g"));
+fn join_as_leader(wire: &mut WireClient, version: i16) -> k::HeartbeatRequestData {
+    let mut joined = wire.round_trip(version, &join("g"));
     if version >= 4 {
         assert_eq!(Code::from(joined.error_code), Code::MemberIdRequired);
-        joined = wire.ask(version, &k::JoinGroupRequestData { member_id: joined.member_id, ..join("g") });
+        joined = wire.round_trip(version, &k::JoinGroupRequestData { member_id: joined.member_id, ..join("g") });
     }
     assert_eq!((&joined.leader, &joined.members[0].metadata[..]), (&joined.member_id, SUBSCRIPTION));
     let (member_id, generation_id) = (joined.member_id, joined.generation_id);
     let assignments = vec![m!(SyncGroupRequestAssignment { member_id: member_id.clone(), assignment: "mine".into() })];
     let sync = m!(SyncGroupRequestData { group_id: s("g"), member_id: member_id.clone(), generation_id, assignments });
-    assert_eq!(wire.ask(version.min(5), &sync).assignment, "mine");
+    assert_eq!(wire.round_trip(version.min(5), &sync).assignment, "mine");
     m!(HeartbeatRequestData { group_id: s("g"), member_id, generation_id })
 }
 
 #[test]
 fn classic_join_commit_and_leave_work_in_every_api_version() {
     let server = serve(ServerConfig::new());
-    let mut wire = Wire::to(&server);
+    let mut wire = WireClient::to(&server);
     for version in 0..=9 {
-        let beat = lead(&mut wire, version);
-        assert_eq!(wire.ask(version.min(4), &beat).error_code, 0);
+        let heartbeat = join_as_leader(&mut wire, version);
+        assert_eq!(wire.round_trip(version.min(4), &heartbeat).error_code, 0);
         for (generation, code) in
-            [(beat.generation_id, Code::None), (99, Code::IllegalGeneration), (-1, Code::UnknownMemberId)]
+            [(heartbeat.generation_id, Code::None), (99, Code::IllegalGeneration), (-1, Code::UnknownMemberId)]
         {
             let mut request = commit("g", "t", 100 + i64::from(generation));
-            (request.member_id, request.generation_id_or_member_epoch) = (beat.member_id.clone(), generation);
-            assert_eq!(Code::from(wire.ask(version.max(2), &request).topics[0].partitions[0].error_code), code);
+            (request.member_id, request.generation_id_or_member_epoch) = (heartbeat.member_id.clone(), generation);
+            assert_eq!(Code::from(wire.round_trip(version.max(2), &request).topics[0].partitions[0].error_code), code);
         }
-        assert_eq!(committed(&mut wire, version.max(1)), 100 + i64::from(beat.generation_id));
+        assert_eq!(committed(&mut wire, version.max(1)), 100 + i64::from(heartbeat.generation_id));
         let groups =
-            wire.ask(version.min(6), &m!(DescribeGroupsRequestData { groups: vec![s("g"), s("none")] })).groups;
+            wire.round_trip(version.min(6), &m!(DescribeGroupsRequestData { groups: vec![s("g"), s("none")] })).groups;
         assert_eq!(
             [&groups[0].group_state, &groups[0].members[0].client_host].map(KafkaString::as_str),
             ["Stable", "/127.0.0.1"]
         );
         assert_eq!((groups[1].group_state.as_str(), groups[1].error_code), ("Dead", if version < 6 { 0 } else { 69 }));
-        assert_eq!(wire.ask(version.min(5), &m!(ListGroupsRequestData {})).groups[0].group_id, s("g"));
+        assert_eq!(wire.round_trip(version.min(5), &m!(ListGroupsRequestData {})).groups[0].group_id, s("g"));
         let delete = m!(DeleteGroupsRequestData { groups_names: vec![s("g")] });
-        assert_eq!(Code::from(wire.ask(version.min(2), &delete).results[0].error_code), Code::NonEmptyGroup);
+        assert_eq!(Code::from(wire.round_trip(version.min(2), &delete).results[0].error_code), Code::NonEmptyGroup);
         assert_eq!(
-            Code::from(wire.ask(0, &delete_offset("g", "t")).topics[0].partitions[0].error_code),
+            Code::from(wire.round_trip(0, &delete_offset("g", "t")).topics[0].partitions[0].error_code),
             Code::GroupSubscribedToTopic
         );
-        let member_id = beat.member_id.clone();
+        let member_id = heartbeat.member_id.clone();
         let leave = match version {
             ..3 => m!(LeaveGroupRequestData { group_id: s("g"), member_id }),
             _ => m!(LeaveGroupRequestData { group_id: s("g"), members: vec![m!(MemberIdentity { member_id })] }),
         };
-        assert_eq!(wire.ask(version.min(5), &leave).error_code, 0);
-        assert_eq!(Code::from(wire.ask(version.min(4), &beat).error_code), Code::UnknownMemberId);
+        assert_eq!(wire.round_trip(version.min(5), &leave).error_code, 0);
+        assert_eq!(Code::from(wire.round_trip(version.min(4), &heartbeat).error_code), Code::UnknownMemberId);
     }
-    wire.ask(0, &delete_offset("g", "t"));
+    wire.round_trip(0, &delete_offset("g", "t"));
     assert_eq!(committed(&mut wire, 7), -1);
 }
 
 #[test]
 fn offset_commit_reports_errors_per_partition() {
     let server = serve(ServerConfig::new());
-    let (mut wire, mut request) = (Wire::to(&server), commit("g", "t", 5));
+    let (mut wire, mut request) = (WireClient::to(&server), commit("g", "t", 5));
     request.topics[0].partitions.extend([
         m!(OffsetCommitRequestPartition { partition_index: 1, committed_metadata: Some(s(&"x".repeat(5000))) }),
         m!(OffsetCommitRequestPartition { partition_index: 2 }),
     ]);
-    let codes: Vec<Code> = wire.ask(9, &request).topics[0].partitions.iter().map(|one| one.error_code.into()).collect();
+    let codes: Vec<Code> =
+        wire.round_trip(9, &request).topics[0].partitions.iter().map(|one| one.error_code.into()).collect();
     assert_eq!(codes, [Code::None, Code::OffsetMetadataTooLarge, Code::UnknownTopicOrPartition]);
     assert_eq!(committed(&mut wire, 7), 5);
-    wire.ask(9, &commit("g", "t", -1));
+    wire.round_trip(9, &commit("g", "t", -1));
     assert_eq!(committed(&mut wire, 7), -1);
     for group in ["", "__schedule", &"g".repeat(40_000)] {
         assert_eq!(
-            Code::from(wire.ask(9, &commit(group, "t", 1)).topics[0].partitions[0].error_code),
+            Code::from(wire.round_trip(9, &commit(group, "t", 1)).topics[0].partitions[0].error_code),
             Code::InvalidGroupId
         );
     }
@@ -135,14 +137,14 @@ fn offset_commit_reports_errors_per_partition() {
 
 #[test]
 fn membership_survives_a_server_restart() {
-    let (dir, mut beat) = (tempfile::tempdir().unwrap(), None);
+    let (dir, mut heartbeat) = (tempfile::tempdir().unwrap(), None);
     for _ in 0..2 {
         let broker = Broker::open(dir.path()).unwrap();
         let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
-        let mut wire = Wire::connect(server.local_addr());
-        let cluster_id = wire.ask(13, &m!(MetadataRequestData {})).cluster_id.unwrap();
-        let (beat, first_id) = beat.get_or_insert_with(|| (lead(&mut wire, 9), cluster_id.clone()));
-        assert_eq!((wire.ask(4, beat).error_code, &*first_id, cluster_id.len()), (0, &cluster_id, 22));
+        let mut wire = WireClient::connect(server.local_addr());
+        let cluster_id = wire.round_trip(13, &m!(MetadataRequestData {})).cluster_id.unwrap();
+        let (heartbeat, first_id) = heartbeat.get_or_insert_with(|| (join_as_leader(&mut wire, 9), cluster_id.clone()));
+        assert_eq!((wire.round_trip(4, heartbeat).error_code, &*first_id, cluster_id.len()), (0, &cluster_id, 22));
     }
 }
 
@@ -160,11 +162,12 @@ fn local_classic_member_takes_over_when_the_remote_member_disappears() {
     let mut local = server.broker().consumer(config).unwrap();
     local.subscribe(&["t"]).unwrap();
     eventually(|| has_partitions(&mut local, 2));
-    let mut wire = Wire::to(&server);
+    let mut wire = WireClient::to(&server);
     wire.send(3, &k::JoinGroupRequestData { session_timeout_ms: 3000, ..join("g") });
     eventually(|| has_partitions(&mut local, 1));
     let k::JoinGroupResponseData { member_id, generation_id, .. } = wire.receive::<k::JoinGroupRequestData>(3);
-    let assignment = wire.ask(3, &m!(SyncGroupRequestData { group_id: s("g"), member_id, generation_id })).assignment;
+    let assignment =
+        wire.round_trip(3, &m!(SyncGroupRequestData { group_id: s("g"), member_id, generation_id })).assignment;
     let other = 1 - local.assignment()[0].partition();
     assert_eq!(assignment[2..17], [&b"\0\0\0\x01\0\x01t\0\0\0\x01"[..], &other.to_be_bytes()].concat());
     drop(wire);
@@ -175,27 +178,29 @@ fn local_classic_member_takes_over_when_the_remote_member_disappears() {
 fn consumer_protocol_divides_partitions_between_local_and_remote_members() {
     let server = serve(ServerConfig::new());
     let config = ConsumerConfig::new().group_id("g").group_protocol(GroupProtocol::Consumer);
-    let (mut local, mut wire) = (server.broker().consumer(config).unwrap(), Wire::to(&server));
+    let (mut local, mut wire) = (server.broker().consumer(config).unwrap(), WireClient::to(&server));
     local.subscribe(&["t"]).unwrap();
     for version in 0..=1 {
         eventually(|| has_partitions(&mut local, 2));
-        let mut beat = join_modern("g");
-        beat.member_epoch = wire.ask(version, &beat).member_epoch;
+        let mut heartbeat = join_modern("g");
+        heartbeat.member_epoch = wire.round_trip(version, &heartbeat).member_epoch;
         let mut given = Vec::new();
         eventually(|| {
-            given = wire.ask(version, &beat).assignment.unwrap().topic_partitions;
+            given = wire.round_trip(version, &heartbeat).assignment.unwrap().topic_partitions;
             has_partitions(&mut local, 1) && !given.is_empty()
         });
         assert_eq!(given[0].partitions, [1 - local.assignment()[0].partition()]);
-        let group =
-            wire.ask(version, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] })).groups.remove(0);
+        let group = wire
+            .round_trip(version, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] }))
+            .groups
+            .remove(0);
         assert_eq!(
             group.members.iter().map(|member| member.client_host.as_str()).collect::<Vec<_>>(),
             ["embedded", "/127.0.0.1"]
         );
         for (member_epoch, code) in [(99, Code::FencedMemberEpoch), (-1, Code::None), (-1, Code::UnknownMemberId)] {
-            beat.member_epoch = member_epoch;
-            assert_eq!(Code::from(wire.ask(version, &beat).error_code), code);
+            heartbeat.member_epoch = member_epoch;
+            assert_eq!(Code::from(wire.round_trip(version, &heartbeat).error_code), code);
         }
     }
 }
@@ -203,17 +208,17 @@ fn consumer_protocol_divides_partitions_between_local_and_remote_members() {
 #[test]
 fn group_limits_member_size_regex_size_and_member_count() {
     let server = serve(ServerConfig::new());
-    let (mut wire, mut huge) = (Wire::to(&server), join("g"));
+    let (mut wire, mut huge) = (WireClient::to(&server), join("g"));
     huge.protocols[0].metadata = vec![0; 1 << 20].into();
     for request in [huge, k::JoinGroupRequestData { group_instance_id: Some(s(&"i".repeat(40_000))), ..join("g") }] {
-        assert_eq!(Code::from(wire.ask(9, &request).error_code), Code::InvalidRequest);
+        assert_eq!(Code::from(wire.round_trip(9, &request).error_code), Code::InvalidRequest);
     }
     for (pattern, code) in [(r"\w{100}", Code::InvalidRegularExpression), (r"\w+\.\w+-\d+", Code::None)] {
         let request =
             k::ConsumerGroupHeartbeatRequestData { subscribed_topic_regex: Some(s(pattern)), ..join_modern("h") };
-        assert_eq!(Code::from(wire.ask(1, &request).error_code), code);
+        assert_eq!(Code::from(wire.round_trip(1, &request).error_code), code);
     }
-    let mut codes = (0..1001).map(|_| Code::from(wire.ask(9, &join("g")).error_code));
+    let mut codes = (0..1001).map(|_| Code::from(wire.round_trip(9, &join("g")).error_code));
     assert_eq!(codes.position(|code| code == Code::GroupMaxSizeReached), Some(1000));
 }
 
@@ -223,7 +228,7 @@ fn member_memory_limit_rejects_large_members_but_admits_small_ones() {
     let join_with = |group, len| {
         let mut request = join(group);
         request.protocols[0].metadata = vec![0; len].into();
-        Code::from(Wire::to(&server).ask(3, &request).error_code)
+        Code::from(WireClient::to(&server).round_trip(3, &request).error_code)
     };
     let codes = [join_with("a", 300_000), join_with("b", 300_000), join_with("c", 100)];
     assert_eq!(codes, [Code::None, Code::CoordinatorNotAvailable, Code::None]);
@@ -234,17 +239,17 @@ fn member_memory_limit_rejects_large_members_but_admits_small_ones() {
 #[test]
 fn negative_offset_is_applied_in_order_within_its_commit() {
     let server = serve(ServerConfig::new());
-    let mut wire = Wire::to(&server);
+    let mut wire = WireClient::to(&server);
     for offsets in [[-1, 5], [6, -1]] {
         let mut request = commit("g", "t", offsets[0]);
         request.topics.extend(commit("g", "t", offsets[1]).topics);
-        wire.ask(9, &request);
+        wire.round_trip(9, &request);
         assert_eq!(committed(&mut wire, 7), offsets[1]);
     }
-    wire.ask(9, &commit("g", "t", 7));
-    lead(&mut wire, 9);
+    wire.round_trip(9, &commit("g", "t", 7));
+    join_as_leader(&mut wire, 9);
     assert_eq!(
-        Code::from(wire.ask(9, &commit("g", "t", -1)).topics[0].partitions[0].error_code),
+        Code::from(wire.round_trip(9, &commit("g", "t", -1)).topics[0].partitions[0].error_code),
         Code::UnknownMemberId
     );
     assert_eq!(committed(&mut wire, 7), 7);
@@ -253,7 +258,7 @@ fn negative_offset_is_applied_in_order_within_its_commit() {
 #[test]
 fn static_member_rejoins_with_its_assignment_and_fences_its_old_id() {
     let server = serve(ServerConfig::new());
-    let (mut wire, group_instance_id) = (Wire::to(&server), Some(s("one")));
+    let (mut wire, group_instance_id) = (WireClient::to(&server), Some(s("one")));
     let request = k::JoinGroupRequestData { group_instance_id: group_instance_id.clone(), ..join("g") };
     let sync = |joined: &k::JoinGroupResponseData, assignments| {
         let (member_id, group_instance_id) = (joined.member_id.clone(), group_instance_id.clone());
@@ -265,11 +270,11 @@ fn static_member_rejoins_with_its_assignment_and_fences_its_old_id() {
             assignments
         })
     };
-    let first = wire.ask(9, &request);
+    let first = wire.round_trip(9, &request);
     let own = m!(SyncGroupRequestAssignment { member_id: first.member_id.clone(), assignment: "mine".into() });
-    wire.ask(5, &sync(&first, vec![own]));
-    let second = wire.ask(9, &request);
+    wire.round_trip(5, &sync(&first, vec![own]));
+    let second = wire.round_trip(9, &request);
     assert_eq!((second.error_code, second.generation_id, second.skip_assignment), (0, first.generation_id, true));
-    assert_eq!(wire.ask(5, &sync(&second, Vec::new())).assignment, "mine");
-    assert_eq!(Code::from(wire.ask(5, &sync(&first, Vec::new())).error_code), Code::FencedInstanceId);
+    assert_eq!(wire.round_trip(5, &sync(&second, Vec::new())).assignment, "mine");
+    assert_eq!(Code::from(wire.round_trip(5, &sync(&first, Vec::new())).error_code), Code::FencedInstanceId);
 }

@@ -20,10 +20,10 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn setting(wire: &mut Wire, group: &str, key: &str) -> String {
+fn setting(wire: &mut WireClient, group: &str, key: &str) -> String {
     let configuration_keys = Some(vec![s(key)]);
     let group = m!(DescribeConfigsResource { resource_type: 32, resource_name: s(group), configuration_keys });
-    let found = wire.ask(4, &m!(DescribeConfigsRequestData { resources: vec![group] })).results.remove(0);
+    let found = wire.round_trip(4, &m!(DescribeConfigsRequestData { resources: vec![group] })).results.remove(0);
     found.configs[0].value.as_ref().unwrap().to_string()
 }
 
@@ -35,7 +35,7 @@ fn stored_settings_of_share_groups_still_apply() {
         copy(&fixtures.join(name).join("data"), dir.path());
         let broker = Broker::open(dir.path()).unwrap();
         let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
-        let mut wire = Wire::connect(server.local_addr());
+        let mut wire = WireClient::connect(server.local_addr());
         for (group, key, value) in [
             ("configured", "share.auto.offset.reset", "latest"),
             ("configured", "share.delivery.count.limit", "7"),

@@ -17,17 +17,17 @@ requests! {
 }
 
 /// A transactional producer with its own connection. It uses only partition 0.
-struct Writer {
-    wire: Wire,
+struct TransactionalClient {
+    wire: WireClient,
     name: &'static str,
     id: i64,
     epoch: i16,
     version: i16,
 }
 
-impl Writer {
-    fn new(wire: Wire) -> Self {
-        let mut writer = Writer { wire, name: "id", id: -1, epoch: -1, version: 3 };
+impl TransactionalClient {
+    fn new(wire: WireClient) -> Self {
+        let mut writer = TransactionalClient { wire, name: "id", id: -1, epoch: -1, version: 3 };
         assert_eq!(writer.init(60_000), Code::None);
         writer
     }
@@ -36,11 +36,11 @@ impl Writer {
         let (transactional_id, producer_id, producer_epoch) = (Some(s(self.name)), self.id, self.epoch);
         let request =
             m!(InitProducerIdRequestData { transactional_id, transaction_timeout_ms, producer_id, producer_epoch });
-        let answer = self.wire.ask(4, &request);
-        if answer.error_code == 0 {
-            (self.id, self.epoch) = (answer.producer_id, answer.producer_epoch);
+        let response = self.wire.round_trip(4, &request);
+        if response.error_code == 0 {
+            (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
         }
-        answer.error_code.into()
+        response.error_code.into()
     }
 
     fn add(&mut self, topics: &[&str]) -> Vec<Code> {
@@ -51,7 +51,7 @@ impl Writer {
             v3_and_below_producer_epoch: self.epoch,
             v3_and_below_topics: topics.collect(),
         });
-        let topics = self.wire.ask(self.version, &request).results_by_topic_v3_and_below;
+        let topics = self.wire.round_trip(self.version, &request).results_by_topic_v3_and_below;
         topics.iter().map(|topic| topic.results_by_partition[0].partition_error_code.into()).collect()
     }
 
@@ -70,14 +70,14 @@ impl Writer {
     fn send(&mut self, sequence: i32) -> Code {
         let request =
             k::ProduceRequestData { transactional_id: Some(s(self.name)), ..produce("t", &self.batch(sequence)) };
-        produced(self.wire.ask(9, &request)).error_code.into()
+        produced(self.wire.round_trip(9, &request)).error_code.into()
     }
 
     fn add_group(&mut self, group: &str) -> Code {
         let (transactional_id, producer_id, producer_epoch) = (s(self.name), self.id, self.epoch);
         let request =
             m!(AddOffsetsToTxnRequestData { transactional_id, producer_id, producer_epoch, group_id: s(group) });
-        self.wire.ask(self.version, &request).error_code.into()
+        self.wire.round_trip(self.version, &request).error_code.into()
     }
 
     fn commit(&mut self, group: &str, committed_offset: i64) -> Code {
@@ -91,49 +91,51 @@ impl Writer {
             group_id: s(group),
             topics
         });
-        self.wire.ask(self.version, &request).topics[0].partitions[0].error_code.into()
+        self.wire.round_trip(self.version, &request).topics[0].partitions[0].error_code.into()
     }
 
     fn end(&mut self, committed: bool) -> Code {
         let (transactional_id, producer_id, producer_epoch) = (s(self.name), self.id, self.epoch);
         let request = m!(EndTxnRequestData { transactional_id, producer_id, producer_epoch, committed });
-        self.wire.ask(self.version, &request).error_code.into()
+        self.wire.round_trip(self.version, &request).error_code.into()
     }
 
     /// Adds one record in `t` and one offset commit of `g` to the transaction.
-    fn fill(&mut self, number: i32) {
+    fn write_record_and_offset(&mut self, number: i32) {
         let codes = [self.add(&["t"])[0], self.send(number), self.add_group("g"), self.commit("g", number.into())];
         assert_eq!(codes, [Code::None; 4]);
     }
 }
 
-fn committed(wire: &mut Wire, require_stable: bool) -> (Code, i64) {
+fn committed(wire: &mut WireClient, require_stable: bool) -> (Code, i64) {
     let topics = Some(vec![m!(OffsetFetchRequestTopic { name: s("t"), partition_indexes: vec![0] })]);
-    let mut answer = wire.ask(7, &m!(OffsetFetchRequestData { group_id: s("g"), topics, require_stable }));
-    let answer = answer.topics[0].partitions.remove(0);
-    (answer.error_code.into(), answer.committed_offset)
+    let mut response = wire.round_trip(7, &m!(OffsetFetchRequestData { group_id: s("g"), topics, require_stable }));
+    let response = response.topics[0].partitions.remove(0);
+    (response.error_code.into(), response.committed_offset)
 }
 
 /// Returns the last stable offset and the first offset of each aborted transaction.
-fn stable(wire: &mut Wire) -> (i64, Vec<i64>) {
-    let answer = fetched(wire.ask(12, &k::FetchRequestData { isolation_level: 1, max_wait_ms: 0, ..fetch("t", 0) }));
-    let listed = wire.ask(7, &k::ListOffsetsRequestData { isolation_level: 1, ..list_offset("t", -1) });
-    assert_eq!(listed.topics[0].partitions[0].offset, answer.last_stable_offset);
-    (answer.last_stable_offset, answer.aborted_transactions.unwrap().iter().map(|it| it.first_offset).collect())
+fn stable_offsets(wire: &mut WireClient) -> (i64, Vec<i64>) {
+    let response =
+        fetched(wire.round_trip(12, &k::FetchRequestData { isolation_level: 1, max_wait_ms: 0, ..fetch("t", 0) }));
+    let listed = wire.round_trip(7, &k::ListOffsetsRequestData { isolation_level: 1, ..list_offset("t", -1) });
+    assert_eq!(listed.topics[0].partitions[0].offset, response.last_stable_offset);
+    (response.last_stable_offset, response.aborted_transactions.unwrap().iter().map(|it| it.first_offset).collect())
 }
 
 #[test]
 fn records_and_offsets_stay_unstable_until_end_txn_in_every_version_with_recompression() {
     let server = serve(ServerConfig::new());
     server.broker().alter_topic("t", TopicConfig::new().compression_type(Compression::Lz4)).unwrap();
-    let (mut writer, mut wire, mut offset) = (Writer::new(Wire::to(&server)), Wire::to(&server), -1);
+    let (mut writer, mut wire, mut offset) =
+        (TransactionalClient::new(WireClient::to(&server)), WireClient::to(&server), -1);
     for (version, commits) in (0..).zip([true, false, true, false]) {
         writer.version = version;
-        writer.fill(version.into());
+        writer.write_record_and_offset(version.into());
         assert_eq!(writer.send(version.into()), Code::None, "a duplicate batch should be accepted");
-        assert_eq!(stable(&mut wire).0, 2 * i64::from(version));
+        assert_eq!(stable_offsets(&mut wire).0, 2 * i64::from(version));
         assert_eq!(
-            [true, false].map(|stable| committed(&mut wire, stable)),
+            [true, false].map(|stable_offsets| committed(&mut wire, stable_offsets)),
             [(Code::UnstableOffsetCommit, -1), (Code::None, offset)]
         );
         assert_eq!(
@@ -143,21 +145,21 @@ fn records_and_offsets_stay_unstable_until_end_txn_in_every_version_with_recompr
         offset = if commits { version.into() } else { offset };
         assert_eq!(committed(&mut wire, true), (Code::None, offset));
     }
-    assert_eq!(stable(&mut wire), (8, vec![2, 6]));
+    assert_eq!(stable_offsets(&mut wire), (8, vec![2, 6]));
 }
 
 #[test]
 fn writes_outside_a_transaction_or_by_a_fenced_producer_are_rejected() {
     let server = serve(ServerConfig::new());
-    let mut writer = Writer::new(Wire::to(&server));
+    let mut writer = TransactionalClient::new(WireClient::to(&server));
     assert_eq!([0, -1, 900_001].map(|timeout| writer.init(timeout)), [Code::InvalidTransactionTimeout; 3]);
     let codes = [Code::OperationNotAttempted, Code::UnknownTopicOrPartition, Code::InvalidTopicException];
     assert_eq!(writer.add(&["t", "none", "__transaction_state"]), codes);
     assert_eq!([writer.send(0), writer.commit("g", 0), writer.end(true)], [Code::InvalidTxnState; 3]);
-    writer.fill(0);
+    writer.write_record_and_offset(0);
     let without_id = produce("t", &writer.batch(1));
-    assert_ne!(produced(writer.wire.ask(9, &without_id)).error_code, 0);
-    let mut next = Writer::new(Wire::to(&server));
+    assert_ne!(produced(writer.wire.round_trip(9, &without_id)).error_code, 0);
+    let mut next = TransactionalClient::new(WireClient::to(&server));
     assert_eq!([writer.send(1), writer.commit("g", 1)], [Code::InvalidProducerEpoch; 2]);
     assert_eq!([writer.add(&["t"])[0], writer.end(false), writer.init(1000)], [Code::ProducerFenced; 3]);
     writer.version = 1;
@@ -166,7 +168,7 @@ fn writes_outside_a_transaction_or_by_a_fenced_producer_are_rejected() {
     assert_eq!(next.add(&["t"]), [Code::InvalidProducerIdMapping]);
     next.name = "";
     assert_eq!(next.init(1000), Code::InvalidRequest);
-    assert_eq!(stable(&mut next.wire), (2, vec![0]));
+    assert_eq!(stable_offsets(&mut next.wire), (2, vec![0]));
 }
 
 #[test]
@@ -179,21 +181,21 @@ fn a_restored_backup_aborts_open_transactions_and_the_producer_continues() {
     };
     let first = start();
     first.1.create_topic("t", 1, TopicConfig::new()).unwrap();
-    let mut writer = Writer::new(Wire::connect(first.0.local_addr()));
-    writer.fill(0);
+    let mut writer = TransactionalClient::new(WireClient::connect(first.0.local_addr()));
+    writer.write_record_and_offset(0);
     first.1.checkpoint(root.path().join("backup")).unwrap();
     drop(first);
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(root.path().join("backup"), &dir).unwrap();
     drop(start()); // a restart that the producer does not notice
     let second = start();
-    writer.wire = Wire::connect(second.0.local_addr());
+    writer.wire = WireClient::connect(second.0.local_addr());
     assert_eq!([writer.add_group("g"), writer.commit("g", 1)], [Code::None; 2]);
     assert_eq!(committed(&mut writer.wire, true), (Code::None, -1));
     assert_eq!([writer.send(1), writer.end(true)], [Code::TransactionAbortable, Code::UnknownProducerId]);
     assert_eq!([writer.end(false), writer.init(60_000)], [Code::None; 2]);
-    writer.fill(0);
-    assert_eq!((writer.end(true), stable(&mut writer.wire)), (Code::None, (4, vec![0])));
+    writer.write_record_and_offset(0);
+    assert_eq!((writer.end(true), stable_offsets(&mut writer.wire)), (Code::None, (4, vec![0])));
 }
 
 #[test]
@@ -206,11 +208,11 @@ fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gon
         };
         let first = start();
         first.1.create_topic("t", 1, TopicConfig::new().durability(thalweg::Durability::Os)).unwrap();
-        let mut writer = Writer::new(Wire::connect(first.0.local_addr()));
-        writer.fill(0);
+        let mut writer = TransactionalClient::new(WireClient::connect(first.0.local_addr()));
+        writer.write_record_and_offset(0);
         let batch = writer.batch(1);
         let request = k::ProduceRequestData { transactional_id: Some(s("id")), acks, ..produce("t", &batch) };
-        assert_eq!(produced(writer.wire.ask(9, &request)).error_code, 0);
+        assert_eq!(produced(writer.wire.round_trip(9, &request)).error_code, 0);
         drop(first);
         if is_truncated {
             // Remove the checkpoints too, so that the log itself cannot detect the loss.
@@ -223,15 +225,18 @@ fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gon
         }
         Broker::open(dir.path()).unwrap().close().unwrap(); // as a CLI command would
         let second = start();
-        writer.wire = Wire::connect(second.0.local_addr());
+        writer.wire = WireClient::connect(second.0.local_addr());
         if is_truncated {
             assert_eq!(writer.end(true), Code::UnknownProducerId);
             assert_eq!(committed(&mut writer.wire, true), (Code::None, -1));
         } else {
-            assert_eq!(stable(&mut writer.wire).0, 0);
+            assert_eq!(stable_offsets(&mut writer.wire).0, 0);
             assert_eq!(committed(&mut writer.wire, true), (Code::UnstableOffsetCommit, -1));
             assert_eq!([writer.send(1), writer.send(2), writer.end(true)], [Code::None; 3]);
-            assert_eq!((stable(&mut writer.wire), committed(&mut writer.wire, true)), ((4, vec![]), (Code::None, 0)));
+            assert_eq!(
+                (stable_offsets(&mut writer.wire), committed(&mut writer.wire, true)),
+                ((4, vec![]), (Code::None, 0))
+            );
         }
     }
 }
@@ -240,13 +245,15 @@ fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gon
 fn transactional_records_are_durable_when_acknowledged_in_an_os_topic() {
     let server = serve(ServerConfig::new());
     server.broker().alter_topic("t", TopicConfig::new().durability(thalweg::Durability::Os)).unwrap();
-    let (mut writer, local) =
-        (Writer::new(Wire::to(&server)), server.broker().producer(thalweg::ProducerConfig::new()).unwrap());
+    let (mut writer, local) = (
+        TransactionalClient::new(WireClient::to(&server)),
+        server.broker().producer(thalweg::ProducerConfig::new()).unwrap(),
+    );
     assert_eq!(writer.add(&["t"]), [Code::None]);
     for (sequence, acks) in [(0, 1), (1, -1)] {
         let request =
             k::ProduceRequestData { transactional_id: Some(s("id")), acks, ..produce("t", &writer.batch(sequence)) };
-        let offset = produced(writer.wire.ask(9, &request)).base_offset;
+        let offset = produced(writer.wire.round_trip(9, &request)).base_offset;
         let probe = local.send(thalweg::ProducerRecord::new("t", "probe").partition(0)).unwrap().wait().unwrap();
         assert!(offset < probe.durable_offset, "acks={acks}");
     }
@@ -259,20 +266,21 @@ fn read_committed_fetch_fails_if_the_transaction_marker_may_be_corrupt() {
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
-    let mut writer = Writer::new(Wire::connect(server.local_addr()));
+    let mut writer = TransactionalClient::new(WireClient::connect(server.local_addr()));
     let mut ends = Vec::new();
     for (number, commits) in (0..).zip([true, false, false]) {
-        writer.fill(number);
+        writer.write_record_and_offset(number);
         assert_eq!(writer.end(commits), Code::None);
-        ends.push(fetched(writer.wire.ask(12, &fetch("t", 0))).records.unwrap().len());
+        ends.push(fetched(writer.wire.round_trip(12, &fetch("t", 0))).records.unwrap().len());
     }
     let segment = std::fs::File::options().write(true).open(dir.path().join("t-0/00000000000000000000.log")).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&segment, &[0xff], ends[1] as u64 - 2).unwrap();
-    let answers = [0, 2, 4].map(|offset| {
-        let answer = fetched(writer.wire.ask(12, &k::FetchRequestData { isolation_level: 1, ..fetch("t", offset) }));
-        (Code::from(answer.error_code), answer.records.unwrap().len())
+    let responses = [0, 2, 4].map(|offset| {
+        let response =
+            fetched(writer.wire.round_trip(12, &k::FetchRequestData { isolation_level: 1, ..fetch("t", offset) }));
+        (Code::from(response.error_code), response.records.unwrap().len())
     });
-    assert_eq!(answers, [(Code::None, ends[0]), (Code::CorruptMessage, 0), (Code::CorruptMessage, 0)]);
+    assert_eq!(responses, [(Code::None, ends[0]), (Code::CorruptMessage, 0), (Code::CorruptMessage, 0)]);
 }
 
 #[test]
@@ -282,8 +290,8 @@ fn acls_apply_to_transactional_and_describe_apis() {
     let server = serve(ServerConfig::new().acl_file(rules.path()));
     let local = server.broker().producer(thalweg::ProducerConfig::new().transactional_id("secret")).unwrap();
     local.init_transactions().unwrap();
-    let (mut writer, mut wire) = (Writer::new(Wire::to(&server)), Wire::to(&server));
-    writer.fill(0);
+    let (mut writer, mut wire) = (TransactionalClient::new(WireClient::to(&server)), WireClient::to(&server));
+    writer.write_record_and_offset(0);
     assert_eq!(writer.add(&["other"]), [Code::TopicAuthorizationFailed]);
     assert_eq!([writer.add_group("other"), writer.commit("other", 0)], [Code::GroupAuthorizationFailed; 2]);
     writer.name = "secret";
@@ -298,7 +306,7 @@ fn acls_apply_to_transactional_and_describe_apis() {
     assert_eq!(codes, [Code::TransactionalIdAuthorizationFailed; 6]);
 
     let states = wire
-        .ask(0, &m!(DescribeTransactionsRequestData { transactional_ids: vec![s("id"), s("secret")] }))
+        .round_trip(0, &m!(DescribeTransactionsRequestData { transactional_ids: vec![s("id"), s("secret")] }))
         .transaction_states;
     assert_eq!(
         (states[0].transaction_state.as_str(), states[0].producer_id, states[0].topics.len()),
@@ -319,10 +327,11 @@ fn acls_apply_to_transactional_and_describe_apis() {
         (m!(ListTransactionsRequestData { duration_filter: 3_600_000 }), 0),
         (m!(ListTransactionsRequestData { transactional_id_pattern: Some(s("i")) }), 0),
     ] {
-        assert_eq!(wire.ask(2, &request).transaction_states.len(), count, "{request:?}");
+        assert_eq!(wire.round_trip(2, &request).transaction_states.len(), count, "{request:?}");
     }
     let topic = |name| m!(describe_producers_request::TopicRequest { name: s(name), partition_indexes: vec![0] });
-    let topics = wire.ask(0, &m!(DescribeProducersRequestData { topics: vec![topic("t"), topic("other")] })).topics;
+    let topics =
+        wire.round_trip(0, &m!(DescribeProducersRequestData { topics: vec![topic("t"), topic("other")] })).topics;
     let producer = &topics[0].partitions[0].active_producers[0];
     assert_eq!((producer.producer_id, producer.last_sequence, producer.current_txn_start_offset), (writer.id, 0, 0));
     assert_eq!(Code::from(topics[1].partitions[0].error_code), Code::TopicAuthorizationFailed);

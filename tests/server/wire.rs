@@ -13,7 +13,7 @@ use thalweg::testing::TestServer;
 use thalweg::{Broker, BrokerConfig, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 /// A timeout that no passing test reaches.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Builds a protocol message with these fields, and defaults for the others.
 macro_rules! m {
@@ -29,7 +29,7 @@ pub(crate) trait Request {
     fn response(bytes: &mut Bytes, version: i16) -> Self::Response;
 }
 
-/// Implements `Request` for message types, so that they can be passed to [`ask`](Wire::ask).
+/// Implements `Request` for message types, so that they can be passed to [`round_trip`](WireClient::round_trip).
 macro_rules! requests {
     ($($key:literal $request:ident => $response:ident;)*) => {$(
         impl Request for k::$request {
@@ -86,24 +86,24 @@ requests! {
     75 DescribeTopicPartitionsRequestData => DescribeTopicPartitionsResponseData;
 }
 
-pub(crate) struct Wire<S = TcpStream>(pub(crate) S);
+pub(crate) struct WireClient<S = TcpStream>(pub(crate) S);
 
-impl Wire {
+impl WireClient {
     pub(crate) fn to(server: &TestServer) -> Self {
-        Wire::connect(server.bootstrap_servers())
+        WireClient::connect(server.bootstrap_servers())
     }
 
     pub(crate) fn connect(address: impl ToSocketAddrs) -> Self {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(TEST_TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
-        Wire(stream)
+        WireClient(stream)
     }
 }
 
-impl<S: Read + Write> Wire<S> {
-    pub(crate) fn ask<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
+impl<S: Read + Write> WireClient<S> {
+    pub(crate) fn round_trip<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
         self.send(version, request);
         self.receive::<R>(version)
     }
@@ -115,7 +115,7 @@ impl<S: Read + Write> Wire<S> {
 
     pub(crate) fn receive<R: Request>(&mut self, version: i16) -> R::Response {
         let frame = self
-            .next()
+            .read_frame()
             .unwrap_or_else(|| panic!("connection closed instead of a response to API {} v{version}", R::KEY));
         assert_eq!(frame[..4], i32::from(R::KEY).to_be_bytes(), "unexpected correlation id");
         let mut body = frame.slice(4 + response_header_version(R::KEY, version) as usize..);
@@ -125,7 +125,7 @@ impl<S: Read + Write> Wire<S> {
     }
 
     /// Reads the next response without its size prefix, or returns `None` if the server has closed the connection.
-    pub(crate) fn next(&mut self) -> Option<Bytes> {
+    pub(crate) fn read_frame(&mut self) -> Option<Bytes> {
         let mut read = |len: usize| {
             let mut bytes = vec![0; len];
             match self.0.read_exact(&mut bytes) {
@@ -143,13 +143,13 @@ impl<S: Read + Write> Wire<S> {
 /// Encodes a request frame, using the API key as the correlation id.
 pub(crate) fn frame(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     let tags: &[u8] = if request_header_version(key, version) == 2 { &[0] } else { &[] };
-    sized(
+    with_size_prefix(
         &[&key.to_be_bytes()[..], &version.to_be_bytes(), &i32::from(key).to_be_bytes(), b"\0\x04test", tags, body]
             .concat(),
     )
 }
 
-pub(crate) fn sized(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn with_size_prefix(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
 
@@ -170,7 +170,7 @@ pub(crate) fn topic_id(broker: &Broker, topic: &str) -> KafkaUuid {
 }
 
 /// Returns the first batch that a producer with these settings writes.
-pub(crate) fn batch_by(config: ProducerConfig, value: &[u8]) -> Bytes {
+pub(crate) fn batch_with(config: ProducerConfig, value: &[u8]) -> Bytes {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("t", 1, TopicConfig::new().max_message_bytes(9 << 20)).unwrap();
@@ -180,7 +180,7 @@ pub(crate) fn batch_by(config: ProducerConfig, value: &[u8]) -> Bytes {
 }
 
 pub(crate) fn batch(value: &[u8]) -> Bytes {
-    batch_by(ProducerConfig::new().enable_idempotence(false), value)
+    batch_with(ProducerConfig::new().enable_idempotence(false), value)
 }
 
 /// Builds a `Produce` request for partition 0 with `acks=all`.
@@ -201,9 +201,9 @@ pub(crate) fn fetch(topic: &str, fetch_offset: i64) -> k::FetchRequestData {
 }
 
 #[track_caller]
-pub(crate) fn eventually(mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !holds() {
+pub(crate) fn eventually(mut condition: impl FnMut() -> bool) {
+    let end = Instant::now() + TEST_TIMEOUT;
+    while !condition() {
         assert!(Instant::now() < end, "timed out waiting for the condition");
         std::thread::sleep(Duration::from_millis(10));
     }

@@ -11,18 +11,18 @@ use thalweg::{
     AutoOffsetReset, Broker, ConsumerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
 };
 
-use crate::cli::Common;
-use crate::failure::{Failure, Result, failed};
-use crate::stop::Stop;
+use crate::cli::GlobalOptions;
+use crate::failure::{CommandError, Result, failed};
+use crate::stop::StopSignal;
 use crate::table::Table;
 use crate::units;
 
 /// The size of a record in bytes. The next constant is the size of each read and write of the plain file.
-const RECORD: usize = 1 << 10;
-const PIECE: usize = 1 << 20;
+const RECORD_BYTES: usize = 1 << 10;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Duration of each measurement of individually synced writes.
-const DURABLE_FOR: Duration = Duration::from_secs(2);
+const DURABLE_RUN_TIME: Duration = Duration::from_secs(2);
 
 /// Benchmark a disk with 1 KiB records, and compare the result with a plain file
 #[derive(Args, Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct Bench {
 }
 
 /// One row of the benchmark's result.
-struct Measured {
+struct Measurement {
     what: &'static str,
     unit: &'static str,
     thalweg: f64,
@@ -44,18 +44,18 @@ struct Measured {
 }
 
 impl Bench {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let parent = common.dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let place = self.place.as_deref().unwrap_or(parent);
-        let refused = |error| Failure::Failed(format!("cannot write to {}: {error}", place.display()));
-        let dir = tempfile::Builder::new().prefix("thalweg-bench-").tempdir_in(place).map_err(refused)?;
-        let stop = Stop::on_signals()?;
-        let count = (self.size / RECORD as u64).max(1);
+        let directory = self.place.as_deref().unwrap_or(parent);
+        let to_failure = |error| CommandError::Failed(format!("cannot write to {}: {error}", directory.display()));
+        let dir = tempfile::Builder::new().prefix("thalweg-bench-").tempdir_in(directory).map_err(to_failure)?;
+        let stop = StopSignal::on_signals()?;
+        let count = (self.size / RECORD_BYTES as u64).max(1);
         let measured = [append(dir.path(), count, &stop)?, read(dir.path(), &stop)?, durable(dir.path(), &stop)?];
         dir.close()?;
         let mut out = io::stdout().lock();
         let mut table = Table::new(&["", "THALWEG", "PLAIN FILE", "OF IT"]);
-        for Measured { what, unit, thalweg, plain } in measured {
+        for Measurement { what, unit, thalweg, plain } in measured {
             if common.json {
                 writeln!(out, "{}", json!({"what": what, "unit": unit, "thalweg": thalweg, "plain_file": plain}))?;
             }
@@ -72,78 +72,78 @@ impl Bench {
     }
 }
 
-fn go_on(stop: &Stop) -> Result<()> {
-    if stop.is_asked() { failed("interrupted") } else { Ok(()) }
+fn check_not_interrupted(stop: &StopSignal) -> Result<()> {
+    if stop.is_requested() { failed("interrupted") } else { Ok(()) }
 }
 
-fn rate(bytes: u64, began: Instant) -> f64 {
-    bytes as f64 / began.elapsed().as_secs_f64() / 1e9
+fn gigabytes_per_second(bytes: u64, started: Instant) -> f64 {
+    bytes as f64 / started.elapsed().as_secs_f64() / 1e9
 }
 
-fn append(dir: &Path, count: u64, stop: &Stop) -> Result<Measured> {
+fn append(dir: &Path, count: u64, stop: &StopSignal) -> Result<Measurement> {
     let broker = Broker::open(dir.join("data"))?;
     broker.create_topic("bench", 1, TopicConfig::new().durability(Durability::Os))?;
     let producer = broker.producer(ProducerConfig::new())?;
-    let (value, began) = ([b'x'; RECORD], Instant::now());
+    let (value, started) = ([b'x'; RECORD_BYTES], Instant::now());
     for number in 0..count {
         if number % 10_000 == 0 {
-            go_on(stop)?;
+            check_not_interrupted(stop)?;
         }
         producer.send(ProducerRecord::new("bench", &value))?.detach();
     }
     producer.close()?;
-    let thalweg = rate(count * RECORD as u64, began);
+    let thalweg = gigabytes_per_second(count * RECORD_BYTES as u64, started);
     broker.close()?;
 
-    let (piece, began) = (vec![b'x'; PIECE], Instant::now());
+    let (chunk, started) = (vec![b'x'; CHUNK_BYTES], Instant::now());
     let mut file = File::create(dir.join("plain"))?;
-    let mut left = count * RECORD as u64;
+    let mut left = count * RECORD_BYTES as u64;
     while 0 < left {
-        go_on(stop)?;
-        let len = left.min(PIECE as u64);
-        file.write_all(&piece[..len as usize])?;
+        check_not_interrupted(stop)?;
+        let len = left.min(CHUNK_BYTES as u64);
+        file.write_all(&chunk[..len as usize])?;
         left -= len;
     }
-    let plain = rate(count * RECORD as u64, began);
+    let plain = gigabytes_per_second(count * RECORD_BYTES as u64, started);
     file.sync_all()?; // so that write-back does not disturb later measurements
-    Ok(Measured { what: "append, not synced", unit: "GB/s", thalweg, plain })
+    Ok(Measurement { what: "append, not synced", unit: "GB/s", thalweg, plain })
 }
 
-fn read(dir: &Path, stop: &Stop) -> Result<Measured> {
+fn read(dir: &Path, stop: &StopSignal) -> Result<Measurement> {
     let broker = Broker::open(dir.join("data"))?;
     let mut consumer = broker.consumer(ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest))?;
     consumer.assign(&[TopicPartition::new("bench", 0)])?;
-    let (mut bytes, began) = (0, Instant::now());
+    let (mut bytes, started) = (0, Instant::now());
     loop {
-        go_on(stop)?;
+        check_not_interrupted(stop)?;
         let records = consumer.poll(Duration::from_millis(10))?;
         if records.is_empty() {
             break;
         }
         bytes += records.iter().map(|record| record.value().map_or(0, <[u8]>::len) as u64).sum::<u64>();
     }
-    let thalweg = rate(bytes, began);
+    let thalweg = gigabytes_per_second(bytes, started);
     consumer.close()?;
     broker.close()?;
 
-    let (mut file, mut piece) = (File::open(dir.join("plain"))?, vec![0; PIECE]);
-    let (mut bytes, began) = (0, Instant::now());
+    let (mut file, mut chunk) = (File::open(dir.join("plain"))?, vec![0; CHUNK_BYTES]);
+    let (mut bytes, started) = (0, Instant::now());
     loop {
-        let read = file.read(&mut piece)?;
+        let read = file.read(&mut chunk)?;
         if read == 0 {
             break;
         }
         bytes += read as u64;
     }
-    Ok(Measured { what: "read from the cache", unit: "GB/s", thalweg, plain: rate(bytes, began) })
+    Ok(Measurement { what: "read from the cache", unit: "GB/s", thalweg, plain: gigabytes_per_second(bytes, started) })
 }
 
-fn durable(dir: &Path, stop: &Stop) -> Result<Measured> {
+fn durable(dir: &Path, stop: &StopSignal) -> Result<Measurement> {
     let broker = Broker::open(dir.join("data"))?;
     broker.create_topic("durable", 1, TopicConfig::new())?;
     let producer = broker.producer(ProducerConfig::new())?;
-    let value = [b'x'; RECORD];
-    let thalweg = each_second(stop, || {
+    let value = [b'x'; RECORD_BYTES];
+    let thalweg = calls_per_second(stop, || {
         producer.send(ProducerRecord::new("durable", &value))?.wait()?;
         Ok(())
     })?;
@@ -152,21 +152,21 @@ fn durable(dir: &Path, stop: &Stop) -> Result<Measured> {
 
     let mut file = File::options().write(true).open(dir.join("plain"))?; // its blocks are already allocated
     file.rewind()?;
-    let plain = each_second(stop, || {
+    let plain = calls_per_second(stop, || {
         file.write_all(&value)?;
         Ok(file.sync_data()?)
     })?;
-    Ok(Measured { what: "durable, one by one", unit: "a second", thalweg, plain })
+    Ok(Measurement { what: "durable, one by one", unit: "a second", thalweg, plain })
 }
 
 /// Calls `once` repeatedly and returns the number of calls per second.
-fn each_second(stop: &Stop, mut once: impl FnMut() -> Result<()>) -> Result<f64> {
+fn calls_per_second(stop: &StopSignal, mut once: impl FnMut() -> Result<()>) -> Result<f64> {
     once()?; // warm up: the first call creates files
-    let (mut count, began) = (0_u32, Instant::now());
-    while began.elapsed() < DURABLE_FOR {
-        go_on(stop)?;
+    let (mut count, started) = (0_u32, Instant::now());
+    while started.elapsed() < DURABLE_RUN_TIME {
+        check_not_interrupted(stop)?;
         once()?;
         count += 1;
     }
-    Ok(f64::from(count) / began.elapsed().as_secs_f64())
+    Ok(f64::from(count) / started.elapsed().as_secs_f64())
 }

@@ -11,20 +11,20 @@ use thalweg::{
     TopicPartition,
 };
 
-use crate::cli::Common;
-use crate::failure::{Failure, Result, failed};
+use crate::cli::GlobalOptions;
+use crate::failure::{CommandError, Result, failed};
 use crate::record_format::{Column, Format, RecordFormat};
-use crate::stop::Stop;
+use crate::stop::StopSignal;
 use crate::units;
 
 /// How long `--follow` sleeps when no partition has new records.
-const PAUSE: Duration = Duration::from_millis(50);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum bytes per fetch.
-const FETCH: usize = 8 << 20;
+const MAX_FETCH_BYTES: usize = 8 << 20;
 
 /// How long a group member waits for records before it concludes that it has reached the end.
-const LAST_WAIT: Duration = Duration::from_secs(1);
+const END_OF_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -125,20 +125,20 @@ impl StartPosition {
 }
 
 /// Prints and counts the records that match the filters.
-struct Printer<'a> {
+struct RecordPrinter<'a> {
     format: RecordFormat,
     key: Option<&'a [u8]>,
     grep: Option<&'a [u8]>,
     only_counts: bool,
-    left: u64,
+    remaining: u64,
     count: u64,
     out: BufWriter<io::StdoutLock<'static>>,
 }
 
-impl Printer<'_> {
+impl RecordPrinter<'_> {
     /// Prints and counts the record if it matches. Returns `false` once the record limit is reached.
-    fn take(&mut self, partition: &TopicPartition, record: &Record<'_>) -> io::Result<bool> {
-        if self.left == 0 {
+    fn process(&mut self, partition: &TopicPartition, record: &Record<'_>) -> io::Result<bool> {
+        if self.remaining == 0 {
             return Ok(false);
         }
         let has = |part: &[u8]| {
@@ -149,22 +149,22 @@ impl Printer<'_> {
             return Ok(true);
         }
         self.count += 1;
-        self.left -= 1;
+        self.remaining -= 1;
         if !self.only_counts {
             self.format.print(&mut self.out, partition, record)?;
         }
-        Ok(self.left != 0)
+        Ok(self.remaining != 0)
     }
 }
 
-fn unknown_property(property: &str) -> Failure {
+fn unknown_property(property: &str) -> CommandError {
     let known = "print.key, print.timestamp, print.offset, print.partition, print.headers and key.separator";
-    Failure::Usage(format!("unknown --property {property}: the supported properties are {known}"))
+    CommandError::Usage(format!("unknown --property {property}: the supported properties are {known}"))
 }
 
 impl Consume {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
-        let stop = Stop::on_signals()?;
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
+        let stop = StopSignal::on_signals()?;
         let (mut columns, mut separator) = (self.show.clone(), "\t");
         for property in &self.property {
             match property.split_once('=') {
@@ -182,7 +182,7 @@ impl Consume {
             }
         }
         let format = if common.json { Format::Json } else { self.format };
-        let mut printer = Printer {
+        let mut printer = RecordPrinter {
             format: RecordFormat {
                 format,
                 columns,
@@ -192,16 +192,16 @@ impl Consume {
             key: self.key.as_deref().map(str::as_bytes),
             grep: self.grep.as_deref().map(str::as_bytes),
             only_counts: self.count,
-            left: self.count_max.unwrap_or(u64::MAX),
+            remaining: self.count_max.unwrap_or(u64::MAX),
             count: 0,
             out: BufWriter::with_capacity(1 << 20, io::stdout().lock()),
         };
         if !self.count {
-            printer.format.print_head(&mut printer.out)?;
+            printer.format.print_header(&mut printer.out)?;
         }
         match &self.group {
-            Some(group) => self.as_member(common, group, &mut printer, &stop)?,
-            None => self.read(&common.read()?, &mut printer, &stop)?,
+            Some(group) => self.read_as_group_member(common, group, &mut printer, &stop)?,
+            None => self.read(&common.open_read_only()?, &mut printer, &stop)?,
         }
         if self.count {
             writeln!(printer.out, "{}", printer.count)?;
@@ -220,47 +220,47 @@ impl Consume {
     }
 
     /// Reads each partition to its end in turn. With `--follow`, it then keeps polling for new records.
-    fn read(&self, broker: &ReadOnlyBroker, printer: &mut Printer<'_>, stop: &Stop) -> Result<()> {
-        let mut places: Vec<(Arc<Partition>, Offset)> = Vec::new();
+    fn read(&self, broker: &ReadOnlyBroker, printer: &mut RecordPrinter<'_>, stop: &StopSignal) -> Result<()> {
+        let mut positions: Vec<(Arc<Partition>, Offset)> = Vec::new();
         for name in self.names() {
             let count = broker.topic(name)?.partitions();
             for number in 0..count {
-                if self.partition.is_none_or(|wanted| wanted == number) {
+                if self.partition.is_none_or(|selected| selected == number) {
                     let partition = broker.partition(&TopicPartition::new(name.as_str(), number))?;
                     let offset = self.start().offset(&partition)?;
                     // If corruption hides the end of the log, this start offset could be wrong or unreachable.
                     if partition.log_start()? < offset && (self.follow || partition.high_watermark()? < offset) {
                         partition.check_end()?;
                     }
-                    places.push((partition, offset));
+                    positions.push((partition, offset));
                 }
             }
-            if self.partition.is_some_and(|wanted| !(0..count).contains(&wanted)) {
-                return Err(Failure::Failed(format!("{name} has partitions 0 to {}", count - 1)));
+            if self.partition.is_some_and(|selected| !(0..count).contains(&selected)) {
+                return Err(CommandError::Failed(format!("{name} has partitions 0 to {}", count - 1)));
             }
         }
         // An offset that is valid in one partition may be past the end of others. Clamp it there.
         let ends =
-            places.iter().map(|(partition, _)| partition.high_watermark()).collect::<thalweg::Result<Vec<_>>>()?;
-        if places.iter().zip(&ends).any(|((_, offset), end)| offset <= end) {
-            for ((_, offset), end) in places.iter_mut().zip(ends) {
+            positions.iter().map(|(partition, _)| partition.high_watermark()).collect::<thalweg::Result<Vec<_>>>()?;
+        if positions.iter().zip(&ends).any(|((_, offset), end)| offset <= end) {
+            for ((_, offset), end) in positions.iter_mut().zip(ends) {
                 *offset = (*offset).min(end);
             }
         }
-        let options = FetchOptions::new().max_bytes(FETCH).max_partition_bytes(FETCH);
+        let options = FetchOptions::new().max_bytes(MAX_FETCH_BYTES).max_partition_bytes(MAX_FETCH_BYTES);
         let options = options.isolation_level(IsolationLevel::ReadCommitted);
         loop {
             let mut found_some = false;
-            for (partition, offset) in &mut places {
+            for (partition, offset) in &mut positions {
                 loop {
-                    if stop.is_asked() {
+                    if stop.is_requested() {
                         return if self.follow { Ok(()) } else { failed("interrupted") };
                     }
                     let fetched = partition.fetch(*offset, &options)?;
                     let mut batches = fetched.batches(true);
                     while let Some(records) = batches.next_batch()? {
                         for record in records {
-                            if !printer.take(fetched.partition(), &record)? {
+                            if !printer.process(fetched.partition(), &record)? {
                                 return Ok(());
                             }
                         }
@@ -280,31 +280,37 @@ impl Consume {
             }
             if !found_some {
                 printer.out.flush()?;
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(FOLLOW_INTERVAL);
             }
         }
     }
 
     /// Reads as a member of a group, and commits what is printed.
-    fn as_member(&self, common: &Common, group: &str, printer: &mut Printer<'_>, stop: &Stop) -> Result<()> {
+    fn read_as_group_member(
+        &self,
+        common: &GlobalOptions,
+        group: &str,
+        printer: &mut RecordPrinter<'_>,
+        stop: &StopSignal,
+    ) -> Result<()> {
         let reset =
             if self.follow && !self.from_beginning { AutoOffsetReset::Latest } else { AutoOffsetReset::Earliest };
         let config = ConsumerConfig::new().group_id(group).auto_offset_reset(reset).enable_auto_commit(false);
         if self.from.is_some() || self.partition.is_some() {
-            return Err(Failure::Usage(
+            return Err(CommandError::Usage(
                 "--from and --partition cannot be used with --group, which resumes at its committed offsets".to_owned(),
             ));
         }
-        let broker = common.write()?;
+        let broker = common.open_existing()?;
         let mut consumer = broker.consumer(config)?;
         let names: Vec<_> = self.names().map(String::as_str).collect();
         for name in &names {
             broker.topic(name)?;
         }
         consumer.subscribe(&names)?;
-        let mut goes_on = 0 < printer.left;
-        while goes_on && !stop.is_asked() {
-            let records = consumer.poll(LAST_WAIT)?;
+        let mut wants_more = 0 < printer.remaining;
+        while wants_more && !stop.is_requested() {
+            let records = consumer.poll(END_OF_LOG_TIMEOUT)?;
             if records.is_empty() && !self.follow {
                 break;
             }
@@ -312,11 +318,11 @@ impl Consume {
             for (partition, records) in records.partitions() {
                 let mut end = None;
                 for record in records.iter() {
-                    if !goes_on {
+                    if !wants_more {
                         break;
                     }
                     end = Some(record.offset() + 1);
-                    goes_on = printer.take(partition, &record)?;
+                    wants_more = printer.process(partition, &record)?;
                 }
                 ends.extend(end.map(|end| (partition.clone(), OffsetAndMetadata::from(end))));
             }

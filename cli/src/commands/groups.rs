@@ -7,10 +7,10 @@ use serde_json::json;
 use thalweg::admin::{GroupDescription, OffsetReset};
 use thalweg::{Broker, Offset, ReadOnlyBroker, TopicPartition};
 
-use crate::cli::Common;
+use crate::cli::GlobalOptions;
 use crate::failure::{Result, failed};
 use crate::table::Table;
-use crate::units::{self, counted};
+use crate::units::{self, pluralize};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -33,12 +33,12 @@ enum GroupsCommand {
     List,
     /// Print a group's committed offsets and lag
     #[command(long_flag = "describe")]
-    Describe(Name),
+    Describe(GroupNameArg),
     /// Preview new committed offsets for a group, or apply them with --execute. The group must have no members
     #[command(long_flag = "reset-offsets")]
     ResetOffsets {
         #[command(flatten)]
-        name: Name,
+        name: GroupNameArg,
         /// Reset only this topic [default: all topics in which the group has committed offsets]
         #[arg(long)]
         topic: Option<String>,
@@ -54,7 +54,7 @@ enum GroupsCommand {
     #[command(long_flag = "delete")]
     Delete {
         #[command(flatten)]
-        name: Name,
+        name: GroupNameArg,
         /// Apply the change instead of previewing it
         #[arg(long)]
         execute: bool,
@@ -64,7 +64,7 @@ enum GroupsCommand {
 /// A group name, given as a positional argument or with `--group` as in Kafka's tools.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
-struct Name {
+struct GroupNameArg {
     /// The name of the group
     #[arg(value_name = "GROUP")]
     argument: Option<String>,
@@ -72,7 +72,7 @@ struct Name {
     flag: Option<String>,
 }
 
-impl Name {
+impl GroupNameArg {
     fn get(&self) -> &str {
         self.argument.as_deref().or(self.flag.as_deref()).unwrap_or_default()
     }
@@ -96,19 +96,19 @@ fn parse_offset_reset(text: &str) -> Result<OffsetReset, String> {
 }
 
 impl Groups {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = io::stdout().lock();
         match self.command.as_ref().unwrap_or(&GroupsCommand::List) {
             GroupsCommand::List => list(common, &mut out),
             GroupsCommand::Describe(name) => describe(common, name.get(), &mut out),
             GroupsCommand::ResetOffsets { name, topic, to, execute } => {
                 let reset = if *execute {
-                    let broker = common.write()?;
+                    let broker = common.open_existing()?;
                     let reset = reset(&broker, name.get(), topic.as_deref(), *to);
                     broker.close()?;
                     reset
                 } else {
-                    plan(&common.read()?, name.get(), topic.as_deref(), *to)
+                    preview_reset(&common.open_read_only()?, name.get(), topic.as_deref(), *to)
                 };
                 if common.json {
                     for (partition, offset) in reset? {
@@ -129,18 +129,18 @@ impl Groups {
                 Ok(())
             }
             GroupsCommand::Delete { name, execute: false } => {
-                let (name, broker) = (name.get(), common.read()?);
+                let (name, broker) = (name.get(), common.open_read_only()?);
                 if broker.groups()?.iter().any(|group| group.group == name && group.protocol_type == "share") {
                     writeln!(out, "{name} belongs to a queue: jobs that are done would come again")?;
                 } else {
                     let count = broker.group(name)?.offsets.len();
-                    writeln!(out, "{name} has committed offsets of {}", counted(count as u64, "partition"))?;
+                    writeln!(out, "{name} has committed offsets of {}", pluralize(count as u64, "partition"))?;
                 }
                 writeln!(out, "nothing was changed: --execute does it")?;
                 Ok(())
             }
             GroupsCommand::Delete { name, execute: true } => {
-                let broker = common.write()?;
+                let broker = common.open_existing()?;
                 let deleted = broker.delete_group(name.get());
                 broker.close()?;
                 deleted?;
@@ -156,11 +156,11 @@ fn reset(broker: &Broker, group: &str, topic: Option<&str>, to: OffsetReset) -> 
         Some(topic) => partitions(topic, broker.topic(topic)?.partitions()),
         None => broker.group(group)?.offsets.into_iter().map(|offset| offset.partition).collect(),
     };
-    check_some(group, &partitions)?;
+    check_not_empty(group, &partitions)?;
     Ok(broker.reset_group_offsets(group, &partitions, to)?)
 }
 
-fn plan(
+fn preview_reset(
     broker: &ReadOnlyBroker,
     group: &str,
     topic: Option<&str>,
@@ -170,7 +170,7 @@ fn plan(
         Some(topic) => partitions(topic, broker.topic(topic)?.partitions()),
         None => broker.group(group)?.offsets.into_iter().map(|offset| offset.partition).collect(),
     };
-    check_some(group, &partitions)?;
+    check_not_empty(group, &partitions)?;
     for partition in &partitions {
         broker.partition(partition)?.check_end()?;
     }
@@ -181,16 +181,16 @@ fn partitions(topic: &str, count: i32) -> Vec<TopicPartition> {
     (0..count).map(|number| TopicPartition::new(topic, number)).collect()
 }
 
-fn check_some(group: &str, partitions: &[TopicPartition]) -> Result<()> {
+fn check_not_empty(group: &str, partitions: &[TopicPartition]) -> Result<()> {
     if partitions.is_empty() {
         return failed(format!("group {group} has no committed offsets: name a topic with --topic"));
     }
     Ok(())
 }
 
-fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
+fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
     let mut table = Table::new(&["GROUP", "KIND", "STATE"]);
-    for group in common.read()?.groups()? {
+    for group in common.open_read_only()?.groups()? {
         let (kind, state) = (group.protocol_type, group.state.to_string());
         if common.json {
             writeln!(out, "{}", json!({"group": group.group, "kind": kind, "state": state}))?;
@@ -203,8 +203,8 @@ fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-fn describe(common: &Common, name: &str, out: &mut dyn Write) -> Result<()> {
-    let broker = common.read()?;
+fn describe(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<()> {
+    let broker = common.open_read_only()?;
     let group: GroupDescription = broker.group(name)?;
     let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"]);
     for offset in &group.offsets {

@@ -8,8 +8,8 @@ use serde_json::json;
 use thalweg::ErrorKind;
 use thalweg::admin::{DumpOptions, RepairOptions, Severity, dump, repair, verify, verify_live};
 
-use crate::cli::Common;
-use crate::failure::{Failure, Result};
+use crate::cli::GlobalOptions;
+use crate::failure::{CommandError, Result};
 use crate::units::bytes_text;
 
 const EXAMPLES: &str = "\
@@ -76,7 +76,7 @@ fn is_in_use(error: &thalweg::Error) -> bool {
 }
 
 impl Log {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = BufWriter::new(io::stdout().lock());
         match &self.command {
             LogCommand::Dump { file, records } => dump(file, &DumpOptions::new().records(*records), &mut out)?,
@@ -101,7 +101,7 @@ impl Log {
                 }
                 if found.worst() == Some(Severity::Error) {
                     out.flush()?;
-                    return Err(Failure::Damage(None));
+                    return Err(CommandError::Damage(None));
                 }
             }
             LogCommand::Repair { execute, drop_damaged, keep_damaged, cut_damage, accept_loss, rebuild_topics } => {
@@ -123,18 +123,18 @@ impl Log {
                 // A preview still exits with the damage code if it would drop data.
                 if !report.left.is_empty() || (drops && !execute && !report.lost.is_empty()) {
                     out.flush()?;
-                    return Err(Failure::Damage(None));
+                    return Err(CommandError::Damage(None));
                 }
             }
             LogCommand::Compact => {
-                let broker = common.write()?;
+                let broker = common.open_existing()?;
                 let compacted = broker.compact_now();
                 broker.close()?;
                 let (records, bytes) = compacted.map(|found| (found.records_removed, found.bytes_removed))?;
                 writeln!(out, "removed {records} records, {}", bytes_text(bytes))?;
             }
             LogCommand::Checkpoint { target } => {
-                let broker = common.write()?;
+                let broker = common.open_existing()?;
                 let copied = broker.checkpoint(target);
                 let recovery = broker.recovery();
                 let has_lost = recovery.partitions.iter().any(|partition| {
@@ -147,7 +147,7 @@ impl Log {
                 writeln!(out, "{} topics, {bytes}, in {}", copied.topics, target.display())?;
                 if loss.is_some() {
                     out.flush()?;
-                    return Err(Failure::Damage(loss));
+                    return Err(CommandError::Damage(loss));
                 }
             }
         }

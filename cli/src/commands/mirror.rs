@@ -8,14 +8,14 @@ use indicatif::{ProgressBar, ProgressStyle};
 use thalweg::kafka::{Mirror as LibraryMirror, MirrorConfig, MirrorStats};
 use thalweg::{Broker, TopicDescription};
 
-use crate::cli::Common;
-use crate::failure::{Failure, Result, failed};
+use crate::cli::GlobalOptions;
+use crate::failure::{CommandError, Result, failed};
 use crate::properties;
-use crate::stop::Stop;
-use crate::units::{self, counted};
+use crate::stop::StopSignal;
+use crate::units::{self, pluralize};
 
 /// Interval at which signals are checked and the progress line is updated.
-const STEP: Duration = Duration::from_millis(200);
+const TICK_INTERVAL: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -63,7 +63,7 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let prefix = self.prefix.clone();
         let mut config = match (&self.from, &self.to) {
             (Some(address), _) => MirrorConfig::from_cluster(address),
@@ -81,26 +81,26 @@ impl Mirror {
             let (key, value) = properties::split(property)?;
             config = config.property(key, value);
         }
-        let stop = Stop::on_signals()?;
-        let broker = if self.from.is_some() { common.write_or_create()? } else { common.write()? };
-        let before = Before::of(&broker);
+        let stop = StopSignal::on_signals()?;
+        let broker = if self.from.is_some() { common.open_or_create()? } else { common.open_existing()? };
+        let before = DirectorySnapshot::of(&broker);
         let mirror = broker.mirror(config)?;
-        let mut notes = Notes { broker: &broker, before: Some(&before), held_by: Vec::new() };
-        let mut outcome = self.watch(&mirror, &stop, &mut notes).map_err(Failure::from);
+        let mut notices = RetentionNotices { broker: &broker, before: Some(&before), blocking_groups: Vec::new() };
+        let mut outcome = self.watch(&mirror, &stop, &mut notices).map_err(CommandError::from);
         let stats = mirror.stats();
         drop(mirror);
-        if outcome.is_ok() && stats.topics == 0 && !stop.is_asked() {
+        if outcome.is_ok() && stats.topics == 0 && !stop.is_requested() {
             outcome = failed(format!("no topic matches {}", self.topics));
         }
         let is_done = outcome.is_ok();
-        if is_done && self.once && stop.is_asked() {
+        if is_done && self.once && stop.is_requested() {
             outcome = failed("interrupted");
         }
         if self.once && self.to.is_some() && stats.topics == 0 {
             before.restore(&broker)?;
-            outcome = outcome.map_err(|failure| failure.and("; local topics and groups are unchanged"));
+            outcome = outcome.map_err(|failure| failure.with_suffix("; local topics and groups are unchanged"));
         } else {
-            notes.tell(&stats);
+            notices.report(&stats);
         }
         broker.close()?;
         self.summarize(&stats, is_done);
@@ -113,29 +113,34 @@ impl Mirror {
     }
 
     /// Runs the mirror on a second thread, while this one shows its progress and handles signals.
-    fn watch(&self, mirror: &LibraryMirror, stop: &Stop, notes: &mut Notes<'_>) -> thalweg::Result<()> {
+    fn watch(
+        &self,
+        mirror: &LibraryMirror,
+        stop: &StopSignal,
+        notices: &mut RetentionNotices<'_>,
+    ) -> thalweg::Result<()> {
         std::thread::scope(|scope| {
             let running = scope.spawn(|| if self.once { mirror.run_once() } else { mirror.run() });
-            let (progress, mut told) = (progress(), None);
+            let (progress, mut last_reported) = (progress(), None);
             while !running.is_finished() {
-                if stop.is_asked() {
+                if stop.is_requested() {
                     mirror.stop();
                 }
                 let stats = mirror.stats();
                 let failure = stats.failure.as_ref().map(ToString::to_string);
                 // By now the mirror has changed the retention settings, and they will not be restored.
-                if (0 < stats.topics || failure.is_some() && !self.once) && notes.has_news(&stats) {
-                    progress.suspend(|| notes.tell(&stats));
+                if (0 < stats.topics || failure.is_some() && !self.once) && notices.has_unreported(&stats) {
+                    progress.suspend(|| notices.report(&stats));
                 }
                 // An error that ends a `--once` run is printed at the end, not here.
-                let is_tried_again = stats.failure.as_ref().is_some_and(|error| !self.once || error.is_retriable());
-                if progress.is_hidden() && is_tried_again && failure != told {
+                let will_retry = stats.failure.as_ref().is_some_and(|error| !self.once || error.is_retriable());
+                if progress.is_hidden() && will_retry && failure != last_reported {
                     eprintln!("thalweg: retrying: {}", failure.as_deref().unwrap_or_default());
-                    told = failure;
+                    last_reported = failure;
                 }
-                progress.set_message(self.state(mirror));
+                progress.set_message(self.progress_message(mirror));
                 progress.tick();
-                std::thread::sleep(STEP);
+                std::thread::sleep(TICK_INTERVAL);
             }
             progress.finish_and_clear();
             running.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -147,12 +152,12 @@ impl Mirror {
     fn summarize(&self, stats: &MirrorStats, is_done: bool) {
         if is_done {
             let done = if self.from.is_some() { "copied" } else { "handed over" };
-            eprintln!("{done} {}", counted(stats.records_mirrored(), "record"));
+            eprintln!("{done} {}", pluralize(stats.records_mirrored(), "record"));
             if self.from.is_none() && !self.keep && !self.groups && 0 < stats.records_mirrored() {
                 eprintln!("they are deleted locally once all groups have read them; use --keep to retain them");
             }
             if self.groups {
-                eprintln!("moved the offsets of {}", counted(stats.groups, "group"));
+                eprintln!("moved the offsets of {}", pluralize(stats.groups, "group"));
             }
         }
         for group in &stats.groups_ahead {
@@ -162,15 +167,15 @@ impl Mirror {
         if 0 < stats.records_dead_lettered() {
             eprintln!(
                 "put aside {}: run `thalweg queue dead-letters mirror` for the reasons",
-                counted(stats.records_dead_lettered(), "record")
+                pluralize(stats.records_dead_lettered(), "record")
             );
         }
         if 0 < stats.lost {
-            eprintln!("lost {}, deleted before the mirror could replicate them", counted(stats.lost, "record"));
+            eprintln!("lost {}, deleted before the mirror could replicate them", pluralize(stats.lost, "record"));
         }
     }
 
-    fn state(&self, mirror: &LibraryMirror) -> String {
+    fn progress_message(&self, mirror: &LibraryMirror) -> String {
         let stats = mirror.stats();
         match stats.failure {
             Some(error) => format!("retrying: {error}"),
@@ -183,14 +188,17 @@ impl Mirror {
 
 /// The directory's topics and groups before the mirror started. The mirror is the only writer, so any later difference
 /// is its work.
-struct Before {
+struct DirectorySnapshot {
     topics: Vec<TopicDescription>,
     groups: Vec<String>,
 }
 
-impl Before {
+impl DirectorySnapshot {
     fn of(broker: &Broker) -> Self {
-        Before { topics: broker.topics(), groups: broker.groups().into_iter().map(|listing| listing.group).collect() }
+        DirectorySnapshot {
+            topics: broker.topics(),
+            groups: broker.groups().into_iter().map(|listing| listing.group).collect(),
+        }
     }
 
     /// Returns the topics whose settings have changed, each with a description of the changes.
@@ -220,33 +228,33 @@ impl Before {
 }
 
 /// Prints each retention change and each group that blocks deletion, once.
-struct Notes<'a> {
+struct RetentionNotices<'a> {
     broker: &'a Broker,
     /// `None` once the changed settings have been reported.
-    before: Option<&'a Before>,
-    held_by: Vec<String>,
+    before: Option<&'a DirectorySnapshot>,
+    blocking_groups: Vec<String>,
 }
 
-impl Notes<'_> {
-    fn has_news(&self, stats: &MirrorStats) -> bool {
-        self.before.is_some() || self.held_by != stats.blocking_groups()
+impl RetentionNotices<'_> {
+    fn has_unreported(&self, stats: &MirrorStats) -> bool {
+        self.before.is_some() || self.blocking_groups != stats.blocking_groups()
     }
 
-    fn tell(&mut self, stats: &MirrorStats) {
+    fn report(&mut self, stats: &MirrorStats) {
         for (topic, changes) in self.before.take().map(|before| before.changed(self.broker)).unwrap_or_default() {
             eprintln!(
                 "topic {}: changed {changes}, so that records are retained until they are replicated",
                 topic.name()
             );
         }
-        for group in stats.blocking_groups().iter().filter(|group| !self.held_by.contains(group)) {
+        for group in stats.blocking_groups().iter().filter(|group| !self.blocking_groups.contains(group)) {
             let group = group.escape_debug();
             eprintln!(
                 "records are retained until group {group} has read them; if it never will, see `thalweg groups \
                  delete`"
             );
         }
-        self.held_by = stats.blocking_groups().to_vec();
+        self.blocking_groups = stats.blocking_groups().to_vec();
     }
 }
 

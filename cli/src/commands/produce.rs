@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use clap::Args;
 use thalweg::{Broker, Compression, ErrorKind, ProducerConfig, Timestamp, TopicConfig};
 
-use crate::cli::Common;
-use crate::failure::{Failure, Result};
-use crate::sending::{Sending, Shape, sending_config};
-use crate::stop::Stop;
-use crate::units::{self, counted};
+use crate::cli::GlobalOptions;
+use crate::failure::{CommandError, Result};
+use crate::sending::{LineSender, RecordTemplate, producer_config};
+use crate::stop::StopSignal;
+use crate::units::{self, pluralize};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -54,26 +54,28 @@ pub(crate) struct Produce {
 }
 
 impl Produce {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
-        let shape = self.shape()?;
-        let mut config = sending_config();
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
+        let template = self.template()?;
+        let mut config = producer_config();
         if let Some(name) = &self.compression {
             let codec = Compression::from_name(&name.to_ascii_lowercase());
             let codec = codec.ok_or_else(|| {
-                Failure::Usage(format!("unknown compression codec {name}: expected gzip, snappy, lz4, zstd or none"))
+                CommandError::Usage(format!(
+                    "unknown compression codec {name}: expected gzip, snappy, lz4, zstd or none"
+                ))
             })?;
             config = config.compression_type(codec);
         }
-        let stop = Stop::on_signals()?;
-        let broker = common.write_or_create()?;
-        let sent = self.send_all(&broker, config, &shape, &stop);
+        let stop = StopSignal::on_signals()?;
+        let broker = common.open_or_create()?;
+        let sent = self.send_all(&broker, config, &template, &stop);
         broker.close()?;
         let count = sent?;
-        eprintln!("sent {} to {}", counted(count, "record"), shape.topic);
+        eprintln!("sent {} to {}", pluralize(count, "record"), template.topic);
         Ok(())
     }
 
-    fn shape(&self) -> Result<Shape<'_>> {
+    fn template(&self) -> Result<RecordTemplate<'_>> {
         let property = |key: &str| {
             let found = self.property.iter().filter_map(|pair| pair.split_once('=')).find(|(name, _)| *name == key);
             found.map(|(_, value)| value)
@@ -81,14 +83,14 @@ impl Produce {
         let has_key = self.key_separator.is_some() || property("parse.key") == Some("true");
         let separator = self.key_separator.as_deref().or(property("key.separator")).unwrap_or("\t");
         if has_key && separator.is_empty() {
-            return Err(Failure::Usage("the key separator must not be empty".to_owned()));
+            return Err(CommandError::Usage("the key separator must not be empty".to_owned()));
         }
         let headers = self.header.iter().map(|header| {
             header
                 .split_once('=')
-                .ok_or_else(|| Failure::Usage(format!("invalid --header {header}: expected NAME=VALUE")))
+                .ok_or_else(|| CommandError::Usage(format!("invalid --header {header}: expected NAME=VALUE")))
         });
-        Ok(Shape {
+        Ok(RecordTemplate {
             topic: self.topic.as_deref().or(self.topic_flag.as_deref()).unwrap_or_default(),
             separator: has_key.then(|| separator.replace("\\t", "\t").into_bytes()),
             headers: headers.collect::<Result<_>>()?,
@@ -96,14 +98,20 @@ impl Produce {
         })
     }
 
-    fn send_all(&self, broker: &Broker, config: ProducerConfig, shape: &Shape<'_>, stop: &Stop) -> Result<u64> {
-        match broker.create_topic(shape.topic, self.partitions, TopicConfig::new()) {
+    fn send_all(
+        &self,
+        broker: &Broker,
+        config: ProducerConfig,
+        template: &RecordTemplate<'_>,
+        stop: &StopSignal,
+    ) -> Result<u64> {
+        match broker.create_topic(template.topic, self.partitions, TopicConfig::new()) {
             Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
-            made => drop(made?),
+            created => drop(created?),
         }
         let producer = broker.producer(config)?;
-        let mut sending = Sending::new(producer, shape, self.rate, stop);
-        let sent = sending.send_files(&self.files);
-        sending.end(sent)
+        let mut sender = LineSender::new(producer, template, self.rate, stop);
+        let sent = sender.send_files(&self.files);
+        sender.finish(sent)
     }
 }

@@ -9,16 +9,16 @@ use serde_json::json;
 use thalweg::queue::DeadLetter;
 use thalweg::{Broker, ErrorKind, TopicPartition};
 
-use crate::cli::Common;
-use crate::failure::{Failure, Result, failed};
+use crate::cli::GlobalOptions;
+use crate::failure::{CommandError, Result, failed};
 use crate::record_format::{Column, Format, RecordFormat, put_bytes};
-use crate::sending::{Sending, Shape, sending_config};
-use crate::stop::Stop;
+use crate::sending::{LineSender, RecordTemplate, producer_config};
+use crate::stop::StopSignal;
 use crate::table::Table;
-use crate::units::{self, counted};
+use crate::units::{self, pluralize};
 
 /// Maximum number of characters of a job that a table shows.
-const VALUE_SHOWN: usize = 60;
+const MAX_SHOWN_CHARS: usize = 60;
 
 /// Number of dead letters that are loaded into memory at a time.
 const LETTERS_PER_PAGE: usize = 1000;
@@ -81,31 +81,31 @@ enum QueueCommand {
 }
 
 impl Queue {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = BufWriter::new(io::stdout().lock());
         match self.command.as_ref().unwrap_or(&QueueCommand::List) {
             QueueCommand::List => list(common, &mut out)?,
             QueueCommand::Peek { queue, count, format } => peek(common, queue, *count, *format, &mut out)?,
             QueueCommand::Push { queue, jobs, file, delay } => {
-                let broker = common.write_or_create()?;
+                let broker = common.open_or_create()?;
                 let pushed = push(&broker, queue, jobs, file, *delay);
                 broker.close()?;
-                eprintln!("added {} to {queue}", counted(pushed?, "job"));
+                eprintln!("added {} to {queue}", pluralize(pushed?, "job"));
             }
             QueueCommand::DeadLetters { queue } => dead_letters(common, queue, &mut out)?,
             QueueCommand::Redrive { queue, reason, to, execute } => {
                 let is_chosen = |letter: &DeadLetter| reason.as_ref().is_none_or(|text| letter.message.contains(text));
                 if !execute {
                     let mut count = 0;
-                    for_each_letter(common, queue, |letter| {
+                    for_each_dead_letter(common, queue, |letter| {
                         count += u64::from(is_chosen(letter));
                         Ok(())
                     })?;
-                    let letters = counted(count, "dead letter");
+                    let letters = pluralize(count, "dead letter");
                     writeln!(out, "{letters} would be sent again; nothing was changed: --execute does it")?;
                     return Ok(out.flush()?);
                 }
-                let broker = common.write()?;
+                let broker = common.open_existing()?;
                 let sent = broker.redrive(queue, is_chosen, to.as_deref());
                 broker.close()?;
                 let sent = sent?;
@@ -119,8 +119,8 @@ impl Queue {
     }
 }
 
-fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
-    let broker = common.read()?;
+fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
+    let broker = common.open_read_only()?;
     let mut table = Table::new(&["QUEUE", "TOPIC", "TO DO", "IN HAND", "WAITING", "OLDEST"]);
     for group in broker.describe_share_groups()? {
         let queue = &group.listing.group;
@@ -146,12 +146,12 @@ fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-fn peek(common: &Common, queue: &str, count: usize, format: Format, out: &mut dyn Write) -> Result<()> {
-    let broker = common.read()?;
+fn peek(common: &GlobalOptions, queue: &str, count: usize, format: Format, out: &mut dyn Write) -> Result<()> {
+    let broker = common.open_read_only()?;
     let format = if common.json { Format::Json } else { format };
     let (columns, separator) = (vec![Column::Offset, Column::Time], "\t".to_owned());
     let format = RecordFormat { format, columns, separator, escape: io::stdout().is_terminal() };
-    format.print_head(out)?;
+    format.print_header(out)?;
     let mut left = count;
     for share in broker.share_group(queue)?.partitions {
         if left == 0 {
@@ -167,25 +167,29 @@ fn peek(common: &Common, queue: &str, count: usize, format: Format, out: &mut dy
 fn push(broker: &Broker, name: &str, jobs: &[String], files: &[PathBuf], delay: Option<i64>) -> Result<u64> {
     let queue = broker.queue(name)?;
     if let Some(delay) = delay {
-        let delay = u64::try_from(delay).map_err(|_| Failure::Usage("--delay must not be negative".to_owned()))?;
+        let delay = u64::try_from(delay).map_err(|_| CommandError::Usage("--delay must not be negative".to_owned()))?;
         for job in jobs {
             queue.push_after(Duration::from_millis(delay), job)?.wait()?;
         }
         return Ok(jobs.len() as u64);
     }
-    let shape = Shape { topic: name, separator: None, headers: Vec::new(), timestamp: None };
-    let stop = Stop::on_signals()?;
-    let mut sending = Sending::new(broker.producer(sending_config())?, &shape, None, &stop);
-    let mut sent = jobs.iter().try_for_each(|job| sending.send_one(job.as_bytes()));
+    let template = RecordTemplate { topic: name, separator: None, headers: Vec::new(), timestamp: None };
+    let stop = StopSignal::on_signals()?;
+    let mut sender = LineSender::new(broker.producer(producer_config())?, &template, None, &stop);
+    let mut sent = jobs.iter().try_for_each(|job| sender.send_one(job.as_bytes()));
     if sent.is_ok() && (jobs.is_empty() || !files.is_empty()) {
-        sent = sending.send_files(files);
+        sent = sender.send_files(files);
     }
-    sending.end(sent)
+    sender.finish(sent)
 }
 
 /// Visits the dead letters of a queue a page at a time. Fails if the queue does not exist.
-fn for_each_letter(common: &Common, queue: &str, mut visit: impl FnMut(&DeadLetter) -> Result<()>) -> Result<()> {
-    let broker = common.read()?;
+fn for_each_dead_letter(
+    common: &GlobalOptions,
+    queue: &str,
+    mut visit: impl FnMut(&DeadLetter) -> Result<()>,
+) -> Result<()> {
+    let broker = common.open_read_only()?;
     let mut letters = broker.dead_letters_page(queue, None, LETTERS_PER_PAGE)?;
     let is_unknown = |error: &thalweg::Error| matches!(error.kind(), ErrorKind::GroupIdNotFound { .. });
     let is_mirror = queue == "mirror"; // has dead letters, but is not a share group
@@ -201,9 +205,9 @@ fn for_each_letter(common: &Common, queue: &str, mut visit: impl FnMut(&DeadLett
     }
 }
 
-fn dead_letters(common: &Common, queue: &str, out: &mut dyn Write) -> Result<()> {
+fn dead_letters(common: &GlobalOptions, queue: &str, out: &mut dyn Write) -> Result<()> {
     let mut table = Table::new(&["OFFSET", "TRIES", "GIVEN UP", "REASON", "JOB"]);
-    for_each_letter(common, queue, |letter| {
+    for_each_dead_letter(common, queue, |letter| {
         let value = letter.letter.value.as_deref().unwrap_or_default();
         if common.json {
             let origin: &TopicPartition = &letter.origin;
@@ -215,8 +219,8 @@ fn dead_letters(common: &Common, queue: &str, out: &mut dyn Write) -> Result<()>
             }
             return Ok(writeln!(out, "{line}")?);
         }
-        let mut shown: String = String::from_utf8_lossy(value).chars().take(VALUE_SHOWN).collect();
-        if VALUE_SHOWN < value.len() {
+        let mut shown: String = String::from_utf8_lossy(value).chars().take(MAX_SHOWN_CHARS).collect();
+        if MAX_SHOWN_CHARS < value.len() {
             shown.push('…');
         }
         let (offset, tries) = (letter.offset.to_string(), letter.delivery_count.to_string());

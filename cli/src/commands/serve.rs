@@ -10,16 +10,16 @@ use thalweg::server::{Server, ServerConfig};
 use thalweg::{Broker, BrokerConfig, ErrorKind};
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::cli::{Common, DEFAULT_DIR};
-use crate::failure::{Failure, Result, failed};
+use crate::cli::{DEFAULT_DIR, GlobalOptions};
+use crate::failure::{CommandError, Result, failed};
 use crate::properties;
-use crate::stop::Stop;
+use crate::stop::StopSignal;
 
 /// Interval at which the main thread checks for a stop signal.
-const STEP: Duration = Duration::from_millis(50);
+const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Connect timeout of `--check` for each address.
-const CHECK_MAX: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -79,12 +79,12 @@ pub(crate) struct Serve {
 }
 
 impl Serve {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let log = tracing_subscriber::fmt().with_writer(io::stderr).with_target(false).log_internal_errors(false);
         log.with_ansi(false).with_max_level(self.log_level).init();
         let (server_config, broker_config) = self.configs()?;
         let _ = rlimit::increase_nofile_limit(u64::MAX); // best effort: each connection needs a file descriptor
-        let stop = Stop::on_signals()?;
+        let stop = StopSignal::on_signals()?;
         if self.temporary && common.dir.as_os_str() != DEFAULT_DIR {
             eprintln!("thalweg: --temporary serves a new directory, and ignores {}", common.dir.display());
         }
@@ -95,8 +95,8 @@ impl Serve {
             server.advertised_addrs().iter().try_for_each(|address| check(address, common.json))?;
         } else {
             announce(&server, common.json)?;
-            while !stop.is_asked() {
-                std::thread::sleep(STEP);
+            while !stop.is_requested() {
+                std::thread::sleep(SIGNAL_CHECK_INTERVAL);
             }
         }
         server.close();
@@ -127,7 +127,7 @@ impl Serve {
         ];
         all.extend(flags.into_iter().filter_map(|(key, value)| Some((key, value?))));
         if self.client_ca.is_some() && !all.iter().any(|(key, _)| key.trim() == "ssl.certificate.location") {
-            return Err(Failure::Usage("--client-ca needs TLS: add --certificate and --key".to_owned()));
+            return Err(CommandError::Usage("--client-ca needs TLS: add --certificate and --key".to_owned()));
         }
         let (server, broker): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| ServerConfig::is_key(key.trim()));
         if let Some((key, _)) = broker.iter().find(|(key, _)| ["log.dir", "log.dirs"].contains(key)) {
@@ -139,11 +139,11 @@ impl Serve {
 
 /// Adds a hint to the error for a setting that was parsed as a broker setting but may have been meant for topics or the
 /// server.
-fn with_hint(error: thalweg::Error) -> Failure {
+fn with_hint(error: thalweg::Error) -> CommandError {
     let text = error.to_string();
     match error.kind() {
         _ if text.contains("TopicConfig") => {
-            Failure::from(error).and("; topic defaults take the prefix topic., as in topic.retention.ms")
+            CommandError::from(error).with_suffix("; topic defaults take the prefix topic., as in topic.retention.ms")
         }
         // No broker key is similar, so let the server's parser suggest one of its keys.
         ErrorKind::InvalidConfig { key, .. } if text.contains("BrokerConfig::to_properties") => {
@@ -164,7 +164,7 @@ fn announce(server: &Server, as_json: bool) -> io::Result<()> {
 
 fn check(address: &str, as_json: bool) -> Result<()> {
     let connected = address.to_socket_addrs().and_then(|found| {
-        let tries = found.map(|address| TcpStream::connect_timeout(&address, CHECK_MAX));
+        let tries = found.map(|address| TcpStream::connect_timeout(&address, CHECK_TIMEOUT));
         tries.reduce(io::Result::or).unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
     });
     match connected {

@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use clap::Args;
 use serde_json::{Map, json};
 
-use crate::cli::Common;
+use crate::cli::GlobalOptions;
 use crate::failure::Result;
-use crate::numbers::Numbers;
+use crate::numbers::MetricsSnapshot;
 use crate::table::Table;
 
 /// Print the directory's metrics under their Prometheus names
@@ -17,10 +17,10 @@ use crate::table::Table;
 pub(crate) struct Stats {}
 
 impl Stats {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = io::stdout().lock();
         let mut table = Table::new(&["NAME", "VALUE", "OF"]);
-        for sample in Numbers::read(common)?.samples {
+        for sample in MetricsSnapshot::read(common)?.samples {
             let (labels, value) = (&sample.labels, sample.value);
             if common.json {
                 let labels: Map<_, _> = labels.iter().map(|(name, value)| (name.clone(), json!(value))).collect();

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use crossterm::event::{self, Event, KeyCode, KeyModifiers};
 
-use crate::cli::Common;
-use crate::failure::{Failure, Result, failed};
-use crate::numbers::Numbers;
-use crate::stop::Stop;
-use crate::top_view::View;
+use crate::cli::GlobalOptions;
+use crate::failure::{CommandError, Result, failed};
+use crate::numbers::MetricsSnapshot;
+use crate::stop::StopSignal;
+use crate::top_view::TopView;
 
 /// Maximum time between checks for key presses and signals.
-const PAUSE: Duration = Duration::from_millis(200);
+const INPUT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Monitor topics, groups and queues in a full-screen view; press q to quit
 #[derive(Args, Debug)]
@@ -29,24 +29,24 @@ fn interval(text: &str) -> Result<Duration, String> {
 }
 
 impl Top {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         if common.json {
-            return Err(Failure::Usage("top does not support --json: use `thalweg stats --json`".to_owned()));
+            return Err(CommandError::Usage("top does not support --json: use `thalweg stats --json`".to_owned()));
         }
         if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
             return failed("top needs a terminal; `thalweg stats` prints the same metrics");
         }
-        let mut view = match Numbers::read(common) {
-            Ok(numbers) => View::new(common, numbers),
+        let mut view = match MetricsSnapshot::read(common) {
+            Ok(numbers) => TopView::new(common, numbers),
             // Keep running: an application may be about to initialize the directory.
-            Err(Failure::Failed(text)) if common.dir.is_dir() => {
-                let mut view = View::new(common, Numbers::default());
+            Err(CommandError::Failed(text)) if common.dir.is_dir() => {
+                let mut view = TopView::new(common, MetricsSnapshot::default());
                 view.fail(text);
                 view
             }
             Err(error) => return Err(error),
         };
-        let stop = Stop::on_signals()?;
+        let stop = StopSignal::on_signals()?;
         let mut terminal = ratatui::try_init()?;
         let outcome = self.watch(common, &mut view, &stop, &mut terminal);
         ratatui::restore();
@@ -55,26 +55,26 @@ impl Top {
 
     fn watch(
         &self,
-        common: &Common,
-        view: &mut View,
-        stop: &Stop,
+        common: &GlobalOptions,
+        view: &mut TopView,
+        stop: &StopSignal,
         terminal: &mut ratatui::DefaultTerminal,
     ) -> Result<()> {
         let mut next = Instant::now() + self.interval;
-        while !stop.is_asked() {
+        while !stop.is_requested() {
             terminal.draw(|frame| view.draw(frame))?;
             let now = Instant::now();
             if next <= now {
-                match Numbers::read(common) {
+                match MetricsSnapshot::read(common) {
                     Ok(numbers) => view.update(numbers),
-                    Err(Failure::Failed(text)) => view.fail(text),
+                    Err(CommandError::Failed(text)) => view.fail(text),
                     Err(error) => return Err(error),
                 }
                 // If the metrics come from scanning the logs, spend at most a tenth of the time on that.
                 next = now + self.interval.max(10 * now.elapsed());
                 continue;
             }
-            if event::poll((next - now).min(PAUSE))?
+            if event::poll((next - now).min(INPUT_POLL_INTERVAL))?
                 && let Event::Key(key) = event::read()?
             {
                 let is_control_c = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);

@@ -9,10 +9,10 @@ use thalweg::admin::TopicDescription;
 use thalweg::fetch::Partition;
 use thalweg::{ErrorKind, ReadOnlyBroker, TopicConfig, TopicPartition};
 
-use crate::cli::Common;
-use crate::failure::{Failure, Result};
+use crate::cli::GlobalOptions;
+use crate::failure::{CommandError, Result};
 use crate::table::Table;
-use crate::units::{bytes_text, counted};
+use crate::units::{bytes_text, pluralize};
 use crate::{properties, units};
 
 const EXAMPLES: &str = "\
@@ -37,12 +37,12 @@ enum TopicsCommand {
     List,
     /// Print a topic's partitions and its non-default settings
     #[command(long_flag = "describe")]
-    Describe(Name),
+    Describe(TopicNameArg),
     /// Create a topic
     #[command(long_flag = "create")]
     Create {
         #[command(flatten)]
-        name: Name,
+        name: TopicNameArg,
         /// The number of partitions
         #[arg(long, default_value_t = 1)]
         partitions: i32,
@@ -50,28 +50,28 @@ enum TopicsCommand {
         #[arg(long)]
         if_not_exists: bool,
         #[command(flatten)]
-        settings: Settings,
+        settings: TopicSettingsArgs,
     },
     /// Change the settings of a topic, or add partitions
     #[command(long_flag = "alter")]
     Alter {
         #[command(flatten)]
-        name: Name,
+        name: TopicNameArg,
         /// The new number of partitions
         #[arg(long)]
         partitions: Option<i32>,
         #[command(flatten)]
-        settings: Settings,
+        settings: TopicSettingsArgs,
     },
     /// Delete a topic with all its records
     #[command(long_flag = "delete")]
-    Delete(Name),
+    Delete(TopicNameArg),
 }
 
 /// A topic name, given as a positional argument or with `--topic` as in Kafka's tools.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
-struct Name {
+struct TopicNameArg {
     /// The name of the topic
     #[arg(value_name = "TOPIC")]
     argument: Option<String>,
@@ -79,14 +79,14 @@ struct Name {
     flag: Option<String>,
 }
 
-impl Name {
+impl TopicNameArg {
     fn get(&self) -> &str {
         self.argument.as_deref().or(self.flag.as_deref()).unwrap_or_default()
     }
 }
 
 #[derive(Args, Debug)]
-struct Settings {
+struct TopicSettingsArgs {
     /// A setting, such as retention.ms=7d or segment.bytes=64MiB; can be repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     config: Vec<String>,
@@ -95,18 +95,18 @@ struct Settings {
     config_file: Option<PathBuf>,
 }
 
-impl Settings {
+impl TopicSettingsArgs {
     /// Returns the settings from the file, followed by those from the arguments.
     fn read(&self) -> Result<Vec<(String, String)>> {
         let mut all = self.config_file.as_deref().map_or(Ok(Vec::new()), properties::read)?;
         for setting in &self.config {
             let Some((key, value)) = setting.split_once('=') else {
-                return Err(Failure::Usage(format!("invalid --config {setting}: expected KEY=VALUE")));
+                return Err(CommandError::Usage(format!("invalid --config {setting}: expected KEY=VALUE")));
             };
             all.push((key.trim().to_ascii_lowercase(), value.trim().to_owned()));
         }
         for (key, value) in &mut all {
-            in_keys_unit(key, value);
+            normalize_unit(key, value);
         }
         Ok(all)
     }
@@ -114,7 +114,7 @@ impl Settings {
 
 /// Converts a value such as `7d` or `64MiB` to the unit of its key. An unparsable value is left for the library to
 /// reject.
-fn in_keys_unit(key: &str, value: &mut String) {
+fn normalize_unit(key: &str, value: &mut String) {
     let read = if key.ends_with(".ms") {
         units::millis(value).ok().map(|millis| millis.to_string())
     } else if key.ends_with("bytes") {
@@ -130,18 +130,19 @@ fn config(properties: &[(String, String)]) -> Result<TopicConfig> {
 }
 
 impl Topics {
-    pub(crate) fn run(&self, common: &Common) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = io::stdout().lock();
         match self.command.as_ref().unwrap_or(&TopicsCommand::List) {
             TopicsCommand::List => list(common, &mut out),
             TopicsCommand::Describe(name) => describe(common, name.get(), &mut out),
             TopicsCommand::Create { name, partitions, if_not_exists, settings } => {
                 let config = config(&settings.read()?)?;
-                let broker = common.write_or_create()?;
+                let broker = common.open_or_create()?;
                 let created = broker.create_topic(name.get(), *partitions, config);
                 broker.close()?;
-                let is_there = |error: &thalweg::Error| matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. });
-                if *if_not_exists && created.as_ref().is_err_and(is_there) {
+                let already_exists =
+                    |error: &thalweg::Error| matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. });
+                if *if_not_exists && created.as_ref().is_err_and(already_exists) {
                     writeln!(out, "{} is there already", name.get())?;
                     return Ok(());
                 }
@@ -149,18 +150,18 @@ impl Topics {
                     out,
                     "created {} with {}",
                     name.get(),
-                    counted(created?.partitions().unsigned_abs().into(), "partition")
+                    pluralize(created?.partitions().unsigned_abs().into(), "partition")
                 )?;
                 Ok(())
             }
             TopicsCommand::Alter { name, partitions, settings } => {
                 let changed = settings.read()?;
                 if changed.is_empty() && partitions.is_none() {
-                    return Err(Failure::Usage(
+                    return Err(CommandError::Usage(
                         "nothing to change: pass --config, --config-file or --partitions".to_owned(),
                     ));
                 }
-                let broker = common.write()?;
+                let broker = common.open_existing()?;
                 let alter = || -> Result<()> {
                     let mut all: Vec<(String, String)> = Vec::new();
                     let known = broker.topic(name.get())?.config().to_properties();
@@ -180,7 +181,7 @@ impl Topics {
                 Ok(())
             }
             TopicsCommand::Delete(name) => {
-                let broker = common.write()?;
+                let broker = common.open_existing()?;
                 let deleted = broker.delete_topic(name.get());
                 broker.close()?;
                 deleted?;
@@ -192,7 +193,7 @@ impl Topics {
 }
 
 /// The totals over all partitions of a topic.
-struct Held {
+struct TopicTotals {
     records: i64,
     bytes: u64,
     /// The error of the first partition whose end is hidden by corrupt data.
@@ -206,39 +207,40 @@ fn partitions<'a>(
     (0..topic.partitions()).map(|number| broker.partition(&TopicPartition::new(topic.name(), number)))
 }
 
-fn held(broker: &ReadOnlyBroker, topic: &TopicDescription) -> Result<Held> {
-    let mut held = Held { records: 0, bytes: 0, damage: None };
+fn totals(broker: &ReadOnlyBroker, topic: &TopicDescription) -> Result<TopicTotals> {
+    let mut totals = TopicTotals { records: 0, bytes: 0, damage: None };
     for partition in partitions(broker, topic) {
         let partition = partition?;
-        held.records += partition.high_watermark()? - partition.log_start()?;
-        held.bytes += partition.size()?;
-        held.damage = held.damage.or(partition.check_end().err());
+        totals.records += partition.high_watermark()? - partition.log_start()?;
+        totals.bytes += partition.size()?;
+        totals.damage = totals.damage.or(partition.check_end().err());
     }
-    Ok(held)
+    Ok(totals)
 }
 
-fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
-    let broker = common.read()?;
+fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
+    let broker = common.open_read_only()?;
     let mut table = Table::new(&["TOPIC", "PARTITIONS", "OFFSETS", "SIZE"]);
     let mut failure = None;
     for name in broker.topic_names()? {
-        let listed = broker.topic(&name).map_err(Failure::from).and_then(|topic| Ok((held(&broker, &topic)?, topic)));
-        let (held, topic) = match listed {
+        let listed =
+            broker.topic(&name).map_err(CommandError::from).and_then(|topic| Ok((totals(&broker, &topic)?, topic)));
+        let (sums, topic) = match listed {
             Ok(listed) => listed,
             Err(error) => {
                 failure = failure.or(Some(error)); // still list the other topics
                 continue;
             }
         };
-        failure = failure.or(held.damage.map(Failure::from));
+        failure = failure.or(sums.damage.map(CommandError::from));
         if common.json {
             let (name, is_internal) = (topic.name(), topic.is_internal());
             let line = json!({"topic": name, "partitions": topic.partitions(), "internal": is_internal,
-                "offsets": held.records, "bytes": held.bytes});
+                "offsets": sums.records, "bytes": sums.bytes});
             writeln!(out, "{line}")?;
         }
-        let cells = [topic.name().to_owned(), topic.partitions().to_string(), held.records.to_string()];
-        table.row(cells.into_iter().chain([bytes_text(held.bytes)]));
+        let cells = [topic.name().to_owned(), topic.partitions().to_string(), sums.records.to_string()];
+        table.row(cells.into_iter().chain([bytes_text(sums.bytes)]));
     }
     if !common.json {
         table.print(out)?;
@@ -246,8 +248,8 @@ fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
     failure.map_or(Ok(()), Err)
 }
 
-fn describe(common: &Common, name: &str, out: &mut dyn Write) -> Result<()> {
-    let broker = common.read()?;
+fn describe(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<()> {
+    let broker = common.open_read_only()?;
     let topic = broker.topic(name)?;
     let defaults = TopicConfig::new().to_properties();
     let settings: Vec<_> = topic.config().to_properties().into_iter().filter(|pair| !defaults.contains(pair)).collect();

@@ -9,7 +9,7 @@ use thalweg::server::{remove_user, set_password};
 use crate::failure::{Result, failed};
 
 /// Maximum number of bytes to read for a piped password, which exceeds any valid password.
-const LINE_MAX: u64 = 4096;
+const MAX_LINE_BYTES: u64 = 4096;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -22,19 +22,19 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Users {
     #[command(subcommand)]
-    action: Action,
+    action: UsersCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
+enum UsersCommand {
     /// Add a user, or change a user's password
-    Add(User),
+    Add(UserArgs),
     /// Remove a user
-    Remove(User),
+    Remove(UserArgs),
 }
 
 #[derive(Args, Debug)]
-struct User {
+struct UserArgs {
     name: String,
     /// The credentials file
     #[arg(long, value_name = "FILE")]
@@ -44,8 +44,8 @@ struct User {
 impl Users {
     pub(crate) fn run(&self) -> Result<()> {
         match &self.action {
-            Action::Add(User { name, credentials }) => Ok(set_password(credentials, name, &password()?)?),
-            Action::Remove(User { name, credentials }) => match remove_user(credentials, name)? {
+            UsersCommand::Add(UserArgs { name, credentials }) => Ok(set_password(credentials, name, &password()?)?),
+            UsersCommand::Remove(UserArgs { name, credentials }) => match remove_user(credentials, name)? {
                 true => Ok(()),
                 false => failed(format!("{} has no user {name}", credentials.display())),
             },
@@ -55,7 +55,7 @@ impl Users {
 
 fn password() -> Result<String> {
     if !io::stdin().is_terminal() {
-        let line = io::stdin().lock().take(LINE_MAX).lines().next().transpose();
+        let line = io::stdin().lock().take(MAX_LINE_BYTES).lines().next().transpose();
         let line = line.or_else(|error| failed(format!("cannot read the password: {error}")))?.unwrap_or_default();
         return Ok(line.trim_start_matches('\u{feff}').to_owned());
     }

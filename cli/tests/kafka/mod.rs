@@ -40,7 +40,7 @@ impl Kafka {
     }
 
     /// Starts a broker whose clients connect through a relay that can simulate network failures.
-    pub(crate) fn behind_relay() -> Option<Self> {
+    pub(crate) fn start_with_relay() -> Option<Self> {
         Self::start_with(|port| Some(Relay::to(port)))
     }
 
@@ -52,7 +52,7 @@ impl Kafka {
             .find(|port| [*port, port + 1].iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()));
         let port = port.unwrap();
         let kafka = Kafka { dir: tempfile::tempdir().unwrap(), port, relay: relay(port) };
-        kafka.again().then_some(kafka)
+        kafka.start_process().then_some(kafka)
     }
 
     pub(crate) fn relay(&self) -> &Relay {
@@ -64,7 +64,7 @@ impl Kafka {
     }
 
     /// Starts or restarts the broker process. Returns `false` if Kafka is not available.
-    pub(crate) fn again(&self) -> bool {
+    pub(crate) fn start_process(&self) -> bool {
         let advertised = format!("advertised.listeners=PLAINTEXT://{}", self.address());
         let settings = [
             "auto.create.topics.enable=true",
@@ -110,32 +110,32 @@ impl Kafka {
     }
 
     /// Returns the committed records of a partition.
-    pub(crate) fn records(&self, topic: &str, partition: i32) -> Vec<Seen> {
+    pub(crate) fn records(&self, topic: &str, partition: i32) -> Vec<KafkaRecord> {
         let mut found = Vec::new();
-        self.read(topic, partition, |seen| found.push(seen));
+        self.read(topic, partition, |record| found.push(record));
         found
     }
 
     /// Calls `show` for each committed record. Kafka acknowledges a commit before it writes the marker, so this first
     /// waits until no transaction is open.
-    pub(crate) fn read(&self, topic: &str, partition: i32, mut show: impl FnMut(Seen)) {
+    pub(crate) fn read(&self, topic: &str, partition: i32, mut show: impl FnMut(KafkaRecord)) {
         self.wait_for_markers(topic, partition);
         let consumer: BaseConsumer = self.client().create().unwrap();
         let mut all = TopicPartitionList::new();
         all.add_partition_offset(topic, partition, Offset::Beginning).unwrap();
         consumer.assign(&all).unwrap();
         loop {
-            let Some(answer) = consumer.poll(Duration::from_secs(60)) else {
+            let Some(polled) = consumer.poll(Duration::from_secs(60)) else {
                 let marks = consumer.fetch_watermarks(topic, partition, Duration::from_secs(5));
                 panic!("poll timed out at position {:?}; the watermarks are {marks:?}", consumer.position());
             };
-            match answer {
+            match polled {
                 Err(KafkaError::PartitionEOF(_)) => return,
                 message => {
                     let message = message.unwrap();
                     let headers = message.headers().into_iter().flat_map(|headers| headers.iter());
                     let headers = headers.map(|header| (header.key.to_owned(), header.value.map(<[u8]>::to_vec)));
-                    show(Seen {
+                    show(KafkaRecord {
                         key: message.key().map(<[u8]>::to_vec),
                         value: message.payload().map(<[u8]>::to_vec),
                         time: message.timestamp().to_millis(),
@@ -185,7 +185,7 @@ impl Drop for Kafka {
 }
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct Seen {
+pub(crate) struct KafkaRecord {
     pub(crate) key: Option<Vec<u8>>,
     pub(crate) value: Option<Vec<u8>>,
     pub(crate) time: Option<i64>,

@@ -7,39 +7,41 @@ use std::thread;
 
 /// The direction in which the relay drops bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Lost {
+pub(crate) enum DropDirection {
     Requests,
     /// The server executes requests, but its responses are dropped.
-    Answers,
+    Responses,
     Both,
 }
 
 /// Forwards connections from its own port to a server.
 pub(crate) struct Relay {
     port: u16,
-    line: Arc<Mutex<Line>>,
+    state: Arc<Mutex<RelayState>>,
 }
 
 #[derive(Default)]
-struct Line {
-    lost: Option<Lost>,
+struct RelayState {
+    lost: Option<DropDirection>,
     sockets: Vec<Weak<TcpStream>>,
 }
 
 impl Relay {
     pub(crate) fn to(server: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let relay = Relay { port: listener.local_addr().unwrap().port(), line: Arc::default() };
-        let line = Arc::downgrade(&relay.line);
+        let relay = Relay { port: listener.local_addr().unwrap().port(), state: Arc::default() };
+        let state = Arc::downgrade(&relay.state);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let Some(line) = line.upgrade() else { return };
+                let Some(state) = state.upgrade() else { return };
                 let Ok(server) = TcpStream::connect(("127.0.0.1", server)) else { continue };
                 let (client, server) = (Arc::new(client), Arc::new(server));
-                line.lock().unwrap().sockets.extend([&client, &server].map(Arc::downgrade));
-                for (from, to, way) in [(&client, &server, Lost::Requests), (&server, &client, Lost::Answers)] {
-                    let (from, to, line) = (Arc::clone(from), Arc::clone(to), Arc::clone(&line));
-                    thread::spawn(move || pass_on(&from, &to, way, &line));
+                state.lock().unwrap().sockets.extend([&client, &server].map(Arc::downgrade));
+                for (from, to, direction) in
+                    [(&client, &server, DropDirection::Requests), (&server, &client, DropDirection::Responses)]
+                {
+                    let (from, to, state) = (Arc::clone(from), Arc::clone(to), Arc::clone(&state));
+                    thread::spawn(move || forward(&from, &to, direction, &state));
                 }
             }
         });
@@ -51,31 +53,31 @@ impl Relay {
     }
 
     /// Starts dropping bytes in the given direction. The connections stay open.
-    pub(crate) fn cut(&self, lost: Lost) {
-        self.line.lock().unwrap().lost = Some(lost);
+    pub(crate) fn start_dropping(&self, lost: DropDirection) {
+        self.state.lock().unwrap().lost = Some(lost);
     }
 
     /// Ends the failure. Existing connections are closed, because a TCP stream cannot continue after a gap.
-    pub(crate) fn mend(&self) {
-        let mut line = self.line.lock().unwrap();
-        for socket in line.sockets.drain(..).filter_map(|socket| socket.upgrade()) {
+    pub(crate) fn restore(&self) {
+        let mut state = self.state.lock().unwrap();
+        for socket in state.sockets.drain(..).filter_map(|socket| socket.upgrade()) {
             let _ = socket.shutdown(Shutdown::Both); // the peer may have closed already
         }
-        line.lost = None;
+        state.lost = None;
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.mend();
+        self.restore();
     }
 }
 
-fn pass_on(mut from: &TcpStream, mut to: &TcpStream, way: Lost, line: &Mutex<Line>) {
+fn forward(mut from: &TcpStream, mut to: &TcpStream, direction: DropDirection, state: &Mutex<RelayState>) {
     let _ = to.set_nodelay(true);
     let mut bytes = vec![0; 64 << 10];
     while let Ok(len @ 1..) = from.read(&mut bytes) {
-        let is_lost = line.lock().unwrap().lost.is_some_and(|lost| lost == way || lost == Lost::Both);
+        let is_lost = state.lock().unwrap().lost.is_some_and(|lost| lost == direction || lost == DropDirection::Both);
         if !is_lost && to.write_all(&bytes[..len]).is_err() {
             break;
         }

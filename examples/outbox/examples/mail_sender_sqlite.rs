@@ -17,7 +17,7 @@ use rusqlite::{Connection, OptionalExtension, TransactionBehavior, params};
 
 const TRIES: i16 = 3;
 const FIRST_RETRY_AFTER: i64 = 5; // ms
-const TIME_FOR_A_MAIL: i64 = 300_000;
+const LOCK_DURATION_MS: i64 = 300_000;
 
 /// `due` is when a mail may be taken, in ms since the Unix epoch. Taking a mail moves it to when another worker may
 /// retry, in case this one dies.
@@ -71,7 +71,7 @@ fn open(file: &Path) -> rusqlite::Result<Connection> {
 fn work_until_empty(file: &Path) -> rusqlite::Result<()> {
     let mut database = open(file)?;
     loop {
-        let times = [now(), now() + TIME_FOR_A_MAIL];
+        let times = [now(), now() + LOCK_DURATION_MS];
         let taken = database.query_row(TAKE, times, |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?))).optional()?;
         let Some((id, to, tries)): Option<(i64, String, i16)> = taken else {
             if database.query_row("SELECT count(*) FROM mails", [], |row| row.get::<_, i64>(0))? == 0 {
@@ -81,12 +81,12 @@ fn work_until_empty(file: &Path) -> rusqlite::Result<()> {
             continue;
         };
         match send(&to, tries) {
-            End::Accept => _ = database.execute(DONE, [id, tries.into()])?,
-            End::Fail(_) if tries < TRIES => {
+            SendResult::Accept => _ = database.execute(DONE, [id, tries.into()])?,
+            SendResult::Fail(_) if tries < TRIES => {
                 let due = now() + FIRST_RETRY_AFTER * i64::from(tries).pow(4);
                 database.execute(FAILED, [id, tries.into(), due])?;
             }
-            End::Fail(reason) | End::Reject(reason) => {
+            SendResult::Fail(reason) | SendResult::Reject(reason) => {
                 let transaction = database.transaction_with_behavior(TransactionBehavior::Immediate)?;
                 transaction.execute(DEAD, params![id, tries, reason])?;
                 transaction.execute(DONE, [id, tries.into()])?;
@@ -100,17 +100,17 @@ fn now() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as i64)
 }
 
-enum End {
+enum SendResult {
     Accept,
     Fail(String),
     Reject(String),
 }
 
-fn send(to: &str, tries: i16) -> End {
+fn send(to: &str, tries: i16) -> SendResult {
     if !to.contains('@') {
-        return End::Reject("invalid address".to_owned()); // dead-lettered without a retry
+        return SendResult::Reject("invalid address".to_owned()); // dead-lettered without a retry
     }
-    mail_server(to, tries).map_or_else(End::Fail, |()| End::Accept) // an error causes a retry
+    mail_server(to, tries).map_or_else(SendResult::Fail, |()| SendResult::Accept) // an error causes a retry
 }
 
 static SENT: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());

@@ -35,11 +35,11 @@ impl OffsetReset {
     pub(in crate::broker) fn resolve(
         self,
         partition: &Partition,
-        present: Option<Offset>,
+        current: Option<Offset>,
         now: Timestamp,
     ) -> Result<Offset> {
         let (start, end) = (partition.log_start()?, partition.high_watermark()?);
-        let since = |time| {
+        let first_offset_since = |time| {
             Ok::<_, Error>(partition.list_offset(OffsetSpec::Timestamp(time))?.map_or(end, |found| found.offset))
         };
         let offset = match self {
@@ -47,18 +47,18 @@ impl OffsetReset {
             OffsetReset::Latest => end,
             OffsetReset::To(offset) => offset,
             OffsetReset::ShiftBy(by) => {
-                let present = present.ok_or_else(|| {
+                let current = current.ok_or_else(|| {
                     let name = partition.name();
                     Error::illegal_argument(format!(
                         "cannot shift the offset of {name}: the group has no committed offset there"
                     ))
                 })?;
-                present.saturating_add(by)
+                current.saturating_add(by)
             }
-            OffsetReset::ToTime(time) => since(time)?,
+            OffsetReset::ToTime(time) => first_offset_since(time)?,
             OffsetReset::ByDuration(age) => {
                 let age = Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX);
-                since(now.saturating_sub(age))?
+                first_offset_since(now.saturating_sub(age))?
             }
         };
         Ok(offset.clamp(start, end))
@@ -232,6 +232,10 @@ impl Engine {
     /// Implements [`Broker::delete_group`].
     pub(crate) fn delete_group(&self, group: &str) -> Result<()> {
         self.check_open()?;
-        if self.coordinator.is_share_group(group) { self.shares.delete(group) } else { self.coordinator.delete(group) }
+        if self.coordinator.is_share_group(group) {
+            self.shares.delete(group)
+        } else {
+            self.coordinator.delete_group(group)
+        }
     }
 }

@@ -62,7 +62,7 @@ impl Broker {
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition).
     pub fn share_records(&self, group: &str, partition: &TopicPartition) -> Result<Vec<ShareRecordDescription>> {
         self.engine().check_open()?;
-        self.engine().shares.records(group, partition)
+        self.engine().shares.describe_unfinished_records(group, partition)
     }
 
     /// Resets the offsets of a share group that has no members, and returns the new offsets in the order of `partitions`.
@@ -117,12 +117,12 @@ impl Broker {
     ) -> Result<Vec<(TopicPartition, Offset)>> {
         let engine = self.engine();
         engine.check_open()?;
-        engine.shares.known(group)?;
+        engine.shares.existing_group(group)?;
         let plan = |name: &TopicPartition| {
             let partition = engine.topics.partition(name)?;
             // Only a shift needs the current offset. Any other reset repairs corrupt state.
             let is_shift = matches!(to, OffsetReset::ShiftBy(_));
-            let current = if is_shift { engine.shares.start(group, &partition)? } else { None };
+            let current = if is_shift { engine.shares.start_offset(group, &partition)? } else { None };
             let offset = to.resolve(&partition, current, engine.clock.now())?;
             Ok((name.clone(), offset))
         };

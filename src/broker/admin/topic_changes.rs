@@ -10,37 +10,37 @@ use crate::topic::{Topic, is_internal};
 impl Engine {
     /// Implements [`Broker::create_topic`](crate::Broker::create_topic).
     pub(crate) fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
-        self.create_topic_after(name, partitions, config, self.shares.was_queue(name))
+        self.create_topic_replacing_queue(name, partitions, config, self.shares.was_queue(name))
     }
 
     /// Creates a topic. If its name `was_queue`, the dead letters of that deleted queue are discarded first.
-    pub(crate) fn create_topic_after(
+    pub(crate) fn create_topic_replacing_queue(
         &self,
         name: &str,
         partitions: i32,
         config: TopicConfig,
         was_queue: bool,
     ) -> Result<Arc<Topic>> {
-        self.check_change(name)?;
+        self.check_topic_is_mutable(name)?;
         if was_queue && 0 < partitions && config.check().and_then(|()| config.check_codec()).is_ok() {
-            self.shares.discard_letters_of_deleted(name)?;
+            self.shares.discard_letters_of_deleted_queue(name)?;
         }
         let topic = self.topics.create(name, partitions, config)?;
-        self.coordinator.begin_with(&topic);
+        self.coordinator.commit_start_offsets(&topic);
         Ok(topic)
     }
 
     /// Implements [`Broker::alter_topic`](crate::Broker::alter_topic).
     pub(crate) fn alter_topic(&self, name: &str, config: TopicConfig) -> Result<Arc<Topic>> {
-        self.check_change(name)?;
+        self.check_topic_is_mutable(name)?;
         self.topics.alter(name, config)
     }
 
     /// Implements [`Broker::create_partitions`](crate::Broker::create_partitions).
     pub(crate) fn create_partitions(&self, name: &str, count: i32) -> Result<Arc<Topic>> {
-        self.check_change(name)?;
+        self.check_topic_is_mutable(name)?;
         let topic = self.topics.create_partitions(name, count)?;
-        self.coordinator.begin_with(&topic);
+        self.coordinator.commit_start_offsets(&topic);
         Ok(topic)
     }
 
@@ -51,19 +51,19 @@ impl Engine {
 
     /// Deletes a topic. If `id` is given, a recreated topic with the same name and a different id is not deleted.
     pub(crate) fn delete_topic_with_id(&self, name: &str, id: Option<uuid::Uuid>) -> Result<()> {
-        self.check_change(name)?;
+        self.check_topic_is_mutable(name)?;
         let forget = |topic: &str| {
-            self.shares.forget_topic(topic)?;
-            self.schedule.forget_topic(topic)?;
-            self.coordinator.forget_topic(topic)
+            self.shares.remove_deleted_topic(topic)?;
+            self.schedule.invalidate_deleted_topic(topic)?;
+            self.coordinator.delete_topic_offsets(topic)
         };
         let outcome = self.topics.delete(name, id, forget);
-        self.lingering.run_now(&*self.clock); // makes producers drop their references to the topic
+        self.linger_timer.run_now(&*self.clock); // makes producers drop their references to the topic
         outcome
     }
 
     /// Fails if the broker is closed or if `name` is an internal topic.
-    pub(crate) fn check_change(&self, name: &str) -> Result<()> {
+    pub(crate) fn check_topic_is_mutable(&self, name: &str) -> Result<()> {
         self.check_open()?;
         if is_internal(name) {
             let reason = "it is an internal topic, which only the broker can create, change or write to";

@@ -115,33 +115,33 @@ mod tests {
 
     /// How the injected disk fault behaves, and how the test reacts to it.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    enum Failing {
+    enum FaultMode {
         /// One operation fails.
         Once,
         /// One operation fails, and the change is retried.
         Retried,
         /// All operations fail from that point on, as if the process had crashed.
-        ForEver,
+        Permanent,
     }
 
     /// Runs `change` once for every n, with its n-th disk operation failing. `check` receives the reopened broker,
     /// whether the change finally succeeded, and whether the failure was a single one without a retry.
-    fn fail_everywhere(
+    fn fail_each_operation(
         prepare: impl Fn(&Broker),
         change: impl Fn(&Broker) -> Result<()>,
         check: impl Fn(&Broker, bool, bool),
     ) {
-        fail_everywhere_on(|_| {}, prepare, change, check);
+        fail_each_operation_with(|_| {}, prepare, change, check);
     }
 
-    /// Like [`fail_everywhere`], but `set_up` configures further faults of the disk.
-    fn fail_everywhere_on(
+    /// Like [`fail_each_operation`], but `set_up` configures further faults of the disk.
+    fn fail_each_operation_with(
         set_up: impl Fn(&Faults),
         prepare: impl Fn(&Broker),
         change: impl Fn(&Broker) -> Result<()>,
         check: impl Fn(&Broker, bool, bool),
     ) {
-        for failing in [Failing::Once, Failing::Retried, Failing::ForEver] {
+        for fault_mode in [FaultMode::Once, FaultMode::Retried, FaultMode::Permanent] {
             for changes in 0.. {
                 let dir = tempfile::tempdir().unwrap();
                 let (broker, _) = open(dir.path());
@@ -149,27 +149,27 @@ mod tests {
                 broker.close().unwrap();
                 let (broker, faults) = open(dir.path());
                 set_up(&faults);
-                faults.breaks.store(failing == Failing::ForEver, Ordering::SeqCst);
+                faults.keeps_failing.store(fault_mode == FaultMode::Permanent, Ordering::SeqCst);
                 *faults.changes_left.lock() = Some(changes);
                 let mut outcome = change(&broker);
-                let is_enough = faults.are_changes_left();
-                assert!(outcome.is_ok() || !is_enough);
-                if outcome.is_err() && failing == Failing::Retried {
+                let ran_to_completion = faults.are_changes_left();
+                assert!(outcome.is_ok() || !ran_to_completion);
+                if outcome.is_err() && fault_mode == FaultMode::Retried {
                     outcome = change(&broker);
                     let is_storage = |error: &Error| matches!(error.kind(), ErrorKind::Storage { .. });
                     assert!(outcome.as_ref().err().is_none_or(is_storage), "{changes}: {outcome:?}");
                 }
-                if failing != Failing::ForEver {
+                if fault_mode != FaultMode::Permanent {
                     *faults.changes_left.lock() = None;
                 }
                 drop(broker);
                 let (broker, _) = open(dir.path());
-                println!("{failing:?} at {changes}: {outcome:?}; {}", broker.recovery());
+                println!("{fault_mode:?} at {changes}: {outcome:?}; {}", broker.recovery());
                 assert!(broker.recovery().failed.is_empty() && broker.recovery().adopted.is_empty());
-                check(&broker, outcome.is_ok(), failing == Failing::Once);
+                check(&broker, outcome.is_ok(), fault_mode == FaultMode::Once);
                 broker.close().unwrap();
-                assert_tidy(dir.path());
-                if is_enough {
+                assert_no_leftovers(dir.path());
+                if ran_to_completion {
                     assert!(changes > 3);
                     break;
                 }
@@ -180,12 +180,12 @@ mod tests {
     fn open(dir: &Path) -> (Broker, Arc<Faults>) {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
-        faults.pretends.store(true, Ordering::SeqCst);
+        faults.skips_syncs.store(true, Ordering::SeqCst);
         (Broker::open_on(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
     }
 
     /// Asserts that the interrupted change left no files or intermediate topic states.
-    fn assert_tidy(dir: &Path) {
+    fn assert_no_leftovers(dir: &Path) {
         for entry in std::fs::read_dir(dir).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             assert!(!name.ends_with("-delete"), "{name}");
@@ -234,14 +234,14 @@ mod tests {
     #[test]
     fn topic_creation_is_atomic_under_disk_failures() {
         let create = |broker: &Broker| broker.create_topic("t", 2, TopicConfig::new()).map(drop);
-        fail_everywhere(
+        fail_each_operation(
             |_| {},
             create,
-            |broker, succeeded, taken_back| {
-                let is_there = broker.topic("t").is_ok();
-                assert!(is_there || !succeeded);
-                assert!(!is_there || succeeded || !taken_back);
-                if !is_there {
+            |broker, succeeded, is_rolled_back| {
+                let exists = broker.topic("t").is_ok();
+                assert!(exists || !succeeded);
+                assert!(!exists || succeeded || !is_rolled_back);
+                if !exists {
                     create(broker).unwrap();
                 }
                 assert_eq!(broker.topic("t").unwrap().partitions(), 2);
@@ -254,15 +254,15 @@ mod tests {
     #[test]
     fn config_change_is_atomic_under_disk_failures() {
         let new = || TopicConfig::new().max_message_bytes(54_321).retention_bytes(Some(1 << 30));
-        fail_everywhere(
+        fail_each_operation(
             prepare,
             |broker| broker.alter_topic("t", new()).map(drop),
-            |broker, succeeded, taken_back| {
+            |broker, succeeded, is_rolled_back| {
                 let topic = broker.topic("t").unwrap();
                 let is_new = topic.config() == &new();
                 assert!(is_new || topic.config() == &TopicConfig::new());
                 assert!(is_new || !succeeded);
-                assert!(!is_new || succeeded || !taken_back);
+                assert!(!is_new || succeeded || !is_rolled_back);
                 assert_prepared(broker);
             },
         );
@@ -271,13 +271,13 @@ mod tests {
     /// Defends D8.
     #[test]
     fn partition_creation_is_atomic_under_disk_failures() {
-        fail_everywhere(
+        fail_each_operation(
             prepare,
             |broker| broker.create_partitions("t", 4).map(drop),
-            |broker, succeeded, taken_back| {
+            |broker, succeeded, is_rolled_back| {
                 let count = broker.topic("t").unwrap().partitions();
                 assert!(count == 4 || (count == 2 && !succeeded));
-                assert!(count == 2 || succeeded || !taken_back);
+                assert!(count == 2 || succeeded || !is_rolled_back);
                 assert_prepared(broker);
                 broker.create_partitions("t", 5).unwrap();
                 for number in 2..5 {
@@ -296,11 +296,11 @@ mod tests {
     /// Defends D8.
     #[test]
     fn topic_deletion_works_when_directories_cannot_be_renamed() {
-        check_deletion(|faults| faults.moves_no_dirs.store(true, Ordering::SeqCst));
+        check_deletion(|faults| faults.dir_renames_unsupported.store(true, Ordering::SeqCst));
     }
 
     fn check_deletion(set_up: impl Fn(&Faults)) {
-        fail_everywhere_on(
+        fail_each_operation_with(
             set_up,
             prepare,
             |broker| broker.delete_topic("t"),
@@ -326,7 +326,7 @@ mod tests {
             let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g"))?;
             consumer.commit_sync_offsets(&[(TopicPartition::new("t", 0), OffsetAndMetadata::new(0))])
         };
-        fail_everywhere(
+        fail_each_operation(
             |broker| drop(broker.create_topic("t", 1, TopicConfig::new()).unwrap()),
             commit,
             |broker, succeeded, _| {
@@ -352,11 +352,11 @@ mod tests {
             broker.create_partitions("t", 3).unwrap();
             broker.delete_topic("t").unwrap();
         };
-        let alone = listed_by(&change);
+        let baseline = listed_by(&change);
         for other in 0..20 {
             drop(broker.create_topic(&format!("other-{other}"), 1, TopicConfig::new()).unwrap());
         }
-        assert_eq!(listed_by(&change), alone);
+        assert_eq!(listed_by(&change), baseline);
     }
 
     /// A partition directory that appears after the open is neither written to, nor imported, nor deleted.
@@ -429,13 +429,14 @@ mod tests {
         consumer.subscribe(&["t"]).unwrap();
         consumer.poll(Duration::ZERO).unwrap();
         let create = || broker.engine().topics.create("t", 1, TopicConfig::new()).unwrap();
-        let gone = create();
+        let deleted = create();
         broker.delete_topic("t").unwrap();
-        broker.engine().coordinator.begin_with(&gone);
-        let begun = || broker.group("g").unwrap().offsets.iter().filter(|offset| offset.committed.is_some()).count();
-        assert_eq!(begun(), 0);
-        broker.engine().coordinator.begin_with(&create());
-        assert_eq!(begun(), 1);
+        broker.engine().coordinator.commit_start_offsets(&deleted);
+        let initialized_count =
+            || broker.group("g").unwrap().offsets.iter().filter(|offset| offset.committed.is_some()).count();
+        assert_eq!(initialized_count(), 0);
+        broker.engine().coordinator.commit_start_offsets(&create());
+        assert_eq!(initialized_count(), 1);
     }
 
     #[test]

@@ -6,10 +6,10 @@ use crate::error::Result;
 impl Broker {
     /// Does the work of `thalweg-flush`, without waiting for flush intervals, and of `thalweg-settle`. An error is
     /// reported by the partition's next append or acknowledgement.
-    pub(crate) fn flush_by_hand(&self) {
+    pub(crate) fn flush_manually(&self) {
         let topics = &self.engine().topics;
-        for partition in &topics.with_inherited() {
-            topics.settle_inherited(partition);
+        for partition in &topics.partitions_with_unverified_tail() {
+            topics.sync_unverified_tail(partition);
         }
         let flusher = topics.flusher();
         flusher.flush(&flusher.take_all());
@@ -18,26 +18,26 @@ impl Broker {
 
     /// Does the work of `thalweg-timer` and `thalweg-linger`: completes expired fetches, and writes batches whose
     /// linger time has passed.
-    pub(crate) fn run_timer_by_hand(&self) {
+    pub(crate) fn run_timers_manually(&self) {
         let engine = self.engine();
         engine.timer.run_due(&*engine.clock);
-        engine.lingering.run_due(&*engine.clock);
+        engine.linger_timer.run_due(&*engine.clock);
     }
 
     /// Runs the checkpoint task that `thalweg-clean` runs every `log.flush.offset.checkpoint.interval.ms`.
-    pub(crate) fn tick_by_hand(&self) {
-        self.engine().topics.tick();
+    pub(crate) fn checkpoint_manually(&self) {
+        self.engine().topics.run_maintenance();
     }
 
     /// Runs the compaction that `thalweg-clean` runs every `log.cleaner.backoff.ms`.
-    pub(crate) fn compact_by_hand(&self) {
+    pub(crate) fn compact_manually(&self) {
         while self.engine().topics.compact_next(&|_| true) {}
     }
 
     /// Runs the offset expiration that `thalweg-clean` runs every `offsets.retention.check.interval.ms`.
-    pub(crate) fn expire_offsets_by_hand(&self) -> Result<()> {
+    pub(crate) fn expire_offsets_manually(&self) -> Result<()> {
         let engine = self.engine();
-        engine.coordinator.expire(engine.config.get_offsets_retention())
+        engine.coordinator.expire_offsets(engine.config.get_offsets_retention())
     }
 
     /// Creates the offsets topic with this number of partitions, instead of the larger default that the first commit

@@ -22,112 +22,114 @@ use super::throttle::Throttle;
 use crate::broker::monitoring::publisher::Publisher;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
-use crate::group::Coordinator;
-use crate::log::Urgency;
+use crate::group::GroupCoordinator;
+use crate::log::ReclaimUrgency;
 use crate::share::ShareGroups;
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenFiles};
-use crate::topic::{Alarm, Flusher, Pause, Topics};
+use crate::topic::{CleanerSignal, Flusher, PauseOutcome, Topics};
 use crate::types::Timestamp;
-use crate::wait::{Panics, Timer};
+use crate::wait::{PanicCounter, Timer};
 
 /// How the broker's background work is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Background {
+pub(crate) enum BackgroundMode {
     /// Background threads run the work when it is due.
     Threads,
     /// No thread is started, and the caller runs the work explicitly. See [`manual`](super::manual).
     #[cfg(feature = "simulation")]
-    ByHand,
+    Manual,
 }
 
 /// The handles of the background threads. Dropping this stops and joins them.
 #[derive(Debug)]
 pub(in crate::broker) struct Threads {
-    background: Background,
+    background: BackgroundMode,
     flusher: Arc<Flusher>,
     timers: [Arc<Timer>; 2],
     open_files: Arc<OpenFiles>,
     /// Wakes the metrics thread at shutdown.
-    publishing: Arc<Alarm>,
+    metrics_signal: Arc<CleanerSignal>,
     handles: Vec<JoinHandle<()>>,
 }
 
 impl Threads {
     pub(in crate::broker) fn start(
-        background: Background,
+        background: BackgroundMode,
         flusher: Arc<Flusher>,
         timers: [Arc<Timer>; 2],
         clock: Arc<dyn Clock>,
         disk: Arc<dyn Disk>,
         open_files: Arc<OpenFiles>,
     ) -> io::Result<Self> {
-        let publishing = Arc::default();
-        let mut threads = Threads { background, flusher, timers, open_files, publishing, handles: Vec::new() };
+        let metrics_signal = Arc::default();
+        let mut threads = Threads { background, flusher, timers, open_files, metrics_signal, handles: Vec::new() };
         let (flusher, flush_clock) = (Arc::clone(&threads.flusher), Arc::clone(&clock));
-        threads.spawn("thalweg-flush", move || flush(&flusher, &*flush_clock))?;
+        threads.spawn("thalweg-flush", move || run_flusher(&flusher, &*flush_clock))?;
         let flusher = Arc::clone(&threads.flusher);
-        if background == Background::Threads {
-            flusher.committer.start();
+        if background == BackgroundMode::Threads {
+            flusher.sync_thread.start();
         }
-        threads.spawn("thalweg-commit", move || flusher.committer.run(&*disk))?;
+        threads.spawn("thalweg-commit", move || flusher.sync_thread.run(&*disk))?;
         for (name, timer) in ["thalweg-timer", "thalweg-linger"].into_iter().zip(threads.timers.clone()) {
             let clock = Arc::clone(&clock);
-            if background == Background::Threads {
+            if background == BackgroundMode::Threads {
                 timer.start();
             }
             threads.spawn(name, move || timer.run(&*clock))?;
         }
         let open_files = Arc::clone(&threads.open_files);
-        if background == Background::Threads {
-            open_files.garbage.start();
+        if background == BackgroundMode::Threads {
+            open_files.drop_queue.start();
         }
-        threads.spawn("thalweg-unmap", move || open_files.garbage.collect())?;
+        threads.spawn("thalweg-unmap", move || open_files.drop_queue.run())?;
         Ok(threads)
     }
 
     /// Starts `thalweg-clean`, which runs the periodic tasks for topics and groups.
-    pub(in crate::broker) fn clean(
+    pub(in crate::broker) fn start_cleaner(
         &mut self,
         topics: Arc<Topics>,
-        coordinator: Arc<Coordinator>,
+        coordinator: Arc<GroupCoordinator>,
         shares: Arc<ShareGroups>,
         clock: Arc<dyn Clock>,
-        schedule: Schedule,
+        schedule: TaskSchedule,
     ) -> io::Result<()> {
         let schedule = RefCell::new(schedule);
-        let looks = Looks { topics, coordinator, shares, clock, schedule, clock_jumped_at: Cell::new(None) };
-        self.spawn("thalweg-clean", move || looks.run())
+        let tasks = PeriodicTasks { topics, coordinator, shares, clock, schedule, clock_jumped_at: Cell::new(None) };
+        self.spawn("thalweg-clean", move || tasks.run())
     }
 
     /// Starts `thalweg-settle` if any partition has data that a killed process left unsynced.
-    pub(in crate::broker) fn settle(&mut self, topics: &Arc<Topics>) -> io::Result<()> {
-        let partitions = topics.with_inherited();
+    pub(in crate::broker) fn start_tail_sync(&mut self, topics: &Arc<Topics>) -> io::Result<()> {
+        let partitions = topics.partitions_with_unverified_tail();
         if partitions.is_empty() {
             return Ok(());
         }
         let topics = Arc::clone(topics);
-        self.spawn("thalweg-settle", move || partitions.iter().for_each(|partition| topics.settle_inherited(partition)))
+        self.spawn("thalweg-settle", move || {
+            partitions.iter().for_each(|partition| topics.sync_unverified_tail(partition))
+        })
     }
 
     /// Starts `thalweg-metrics`, which publishes the metrics every `interval`.
-    pub(in crate::broker) fn publish(&mut self, publisher: Publisher, interval: Duration) -> io::Result<()> {
-        let alarm = Arc::clone(&self.publishing);
+    pub(in crate::broker) fn start_metrics(&mut self, publisher: Publisher, interval: Duration) -> io::Result<()> {
+        let signal = Arc::clone(&self.metrics_signal);
         self.spawn("thalweg-metrics", move || {
             let engine = &publisher.engine;
-            let panics = &engine.topics.flusher().committer.panics;
+            let panics = &engine.topics.flusher().sync_thread.panics;
             loop {
                 panics.catch("metrics publishing", || publisher.publish());
-                if !alarm.sleep_until(engine.clock.instant().checked_add(interval)) {
+                if !signal.sleep_until(engine.clock.instant().checked_add(interval)) {
                     break;
                 }
             }
-            publisher.end();
+            publisher.remove_files();
         })
     }
 
     fn spawn(&mut self, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        if self.background == Background::Threads {
+        if self.background == BackgroundMode::Threads {
             self.handles.push(thread::Builder::new().name(name.to_owned()).spawn(run)?);
         }
         Ok(())
@@ -141,9 +143,9 @@ impl Drop for Threads {
         for timer in &self.timers {
             timer.stop();
         }
-        self.flusher.alarm.stop();
-        self.publishing.stop();
-        self.open_files.garbage.stop();
+        self.flusher.cleaner_signal.stop();
+        self.metrics_signal.stop();
+        self.open_files.drop_queue.stop();
         for handle in self.handles.drain(..) {
             // A thread must not join itself. This can run on a background thread if an application's waker holds the
             // last reference to the broker.
@@ -154,30 +156,30 @@ impl Drop for Threads {
     }
 }
 
-fn flush(flusher: &Flusher, clock: &dyn Clock) {
+fn run_flusher(flusher: &Flusher, clock: &dyn Clock) {
     while let Some(due) = flusher.next(|| clock.instant()) {
         flusher.flush(&due);
     }
 }
 
 /// The periodic maintenance tasks of `thalweg-clean`.
-struct Looks {
+struct PeriodicTasks {
     topics: Arc<Topics>,
-    coordinator: Arc<Coordinator>,
+    coordinator: Arc<GroupCoordinator>,
     shares: Arc<ShareGroups>,
     clock: Arc<dyn Clock>,
-    schedule: RefCell<Schedule>,
+    schedule: RefCell<TaskSchedule>,
     /// The time of the latest wall-clock jump, as of the previous check.
     clock_jumped_at: Cell<Option<Timestamp>>,
 }
 
-impl Looks {
+impl PeriodicTasks {
     fn run(&self) {
-        let alarm = &self.topics.flusher().alarm;
-        while alarm.sleep_until(self.schedule.borrow().next()) {
-            let has_sealed = alarm.take_sealed();
+        let signal = &self.topics.flusher().cleaner_signal;
+        while signal.sleep_until(self.schedule.borrow().next()) {
+            let has_sealed = signal.take_sealed();
             let due = self.schedule.borrow_mut().take_due(self.clock.instant(), has_sealed);
-            self.take(due);
+            self.run_due(due);
             if due.compaction {
                 self.panics().catch("log compaction", || self.compact());
             }
@@ -188,58 +190,58 @@ impl Looks {
     /// are due.
     fn compact(&self) {
         let throttle = self.schedule.borrow().throttle();
-        let goes_on = |bytes| {
+        let should_continue = |bytes| {
             let mut now = self.clock.instant();
             let end = now + throttle.pause_after(bytes, now);
             loop {
                 let next = self.schedule.borrow().next().map_or(end, |next| next.min(end));
-                let pause = self.topics.flusher().alarm.pause_until((now < end).then_some(next));
-                if pause == Pause::Stopped {
+                let pause = self.topics.flusher().cleaner_signal.pause_until((now < end).then_some(next));
+                if pause == PauseOutcome::Stopped {
                     return false;
                 }
                 now = self.clock.instant();
                 let due = self.schedule.borrow_mut().take_due(now, false);
-                self.take(due);
-                if pause == Pause::Interrupted || end <= now {
+                self.run_due(due);
+                if pause == PauseOutcome::Interrupted || end <= now {
                     return true;
                 }
             }
         };
-        while goes_on(0) && self.topics.compact_next(&goes_on) {}
+        while should_continue(0) && self.topics.compact_next(&should_continue) {}
     }
 
     /// Runs the due tasks, except compaction. A task that fails or panics is retried at its next interval.
-    fn take(&self, due: Due) {
+    fn run_due(&self, due: DueTasks) {
         if due.directory {
-            self.topics.look_after_directory();
+            self.topics.check_directory_not_replaced();
             // Busy queues write far more state records than stay live, and the next open would have to replay all of
             // them.
             self.panics().catch("share state pruning", || self.shares.prune());
             // Reclaim space for writers that retry without reclaiming it themselves: producer batches, the server and
             // the record scheduler.
             if self.topics.usage().take_rejected() || self.topics.reserve().is_disk_full() {
-                self.panics().catch("space reclamation", || _ = self.shares.free_finished(Urgency::Full));
+                self.panics().catch("space reclamation", || _ = self.shares.free_finished(ReclaimUrgency::Full));
             }
         }
         if due.checkpoint {
-            self.panics().catch("log checkpointing", || self.topics.tick());
+            self.panics().catch("log checkpointing", || self.topics.run_maintenance());
         }
         if due.retention {
             self.panics().catch("retention enforcement", || {
-                let _ = self.shares.free_finished(Urgency::Routine);
+                let _ = self.shares.free_finished(ReclaimUrgency::Routine);
                 let _ = self.topics.enforce_retention();
-                self.coordinator.note_deletions();
+                self.coordinator.report_unread_deletions();
             });
         }
-        if due.expiry {
-            let idle_max = self.schedule.borrow().idle_max;
-            self.panics().catch("producer expiration", || self.topics.expire_producers(idle_max));
+        if due.producer_expiry {
+            let producer_expiration = self.schedule.borrow().producer_expiration;
+            self.panics().catch("producer expiration", || self.topics.expire_producers(producer_expiration));
         }
         // Also run immediately after a clock jump, so that the commits made before the jump are recorded as such even
         // if the process then exits.
         if due.offsets || (due.directory && self.has_clock_jumped()) {
             let retention = self.schedule.borrow().offsets_retention;
-            self.panics().catch("offset expiration", || self.coordinator.expire(retention));
+            self.panics().catch("offset expiration", || self.coordinator.expire_offsets(retention));
         }
     }
 
@@ -249,84 +251,84 @@ impl Looks {
         self.clock_jumped_at.replace(jumped_at) != jumped_at && jumped_at.is_some()
     }
 
-    fn panics(&self) -> &Panics {
-        &self.topics.flusher().committer.panics
+    fn panics(&self) -> &PanicCounter {
+        &self.topics.flusher().sync_thread.panics
     }
 }
 
 /// Interval between checks for idle producers, as in Kafka.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const PRODUCER_EXPIRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// Interval between checks that the data directory has not been replaced. It bounds how long unsynced appends are still
 /// accepted after a replacement.
-const DIRECTORY_INTERVAL: Duration = Duration::from_secs(1);
+const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The due times and settings of the periodic tasks. Each task has its own interval.
 #[derive(Debug)]
-pub(in crate::broker) struct Schedule {
-    directory: Every,
-    checkpoint: Every,
-    retention: Every,
-    expiry: Every,
-    offsets: Every,
-    compaction: Every,
+pub(in crate::broker) struct TaskSchedule {
+    directory: TaskInterval,
+    checkpoint: TaskInterval,
+    retention: TaskInterval,
+    producer_expiry: TaskInterval,
+    offsets: TaskInterval,
+    compaction: TaskInterval,
     /// Whether compaction also becomes due whenever a segment is sealed.
-    compacts_by_itself: bool,
+    compacts_on_seal: bool,
     /// The limit for compaction I/O, counting both reads and writes.
     bytes_per_second: Option<u64>,
     /// How long the state of an idle producer is kept.
-    idle_max: Duration,
+    producer_expiration: Duration,
     /// How long unused committed offsets are kept.
     offsets_retention: Duration,
 }
 
 /// The set of periodic tasks that are due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Due {
+struct DueTasks {
     directory: bool,
     checkpoint: bool,
     retention: bool,
-    expiry: bool,
+    producer_expiry: bool,
     offsets: bool,
     compaction: bool,
 }
 
 /// The interval and the next due time of one periodic task.
 #[derive(Debug)]
-struct Every {
+struct TaskInterval {
     interval: Duration,
     /// `None` if the due time overflows `Instant`, so that the task never runs.
     next: Option<Instant>,
 }
 
-impl Schedule {
+impl TaskSchedule {
     /// Creates a schedule in which each task is first due one interval after `now`.
     pub(in crate::broker) fn new(config: &BrokerConfig, now: Instant) -> Self {
-        let every = |interval| Every { interval, next: now.checked_add(interval) };
-        Schedule {
-            directory: every(DIRECTORY_INTERVAL),
+        let every = |interval| TaskInterval { interval, next: now.checked_add(interval) };
+        TaskSchedule {
+            directory: every(DIRECTORY_CHECK_INTERVAL),
             checkpoint: every(config.get_checkpoint_interval()),
             retention: every(config.get_retention_check_interval()),
-            expiry: every(EXPIRY_INTERVAL),
+            producer_expiry: every(PRODUCER_EXPIRY_INTERVAL),
             offsets: every(config.get_offsets_retention_check_interval()),
             compaction: every(config.get_log_cleaner_backoff()),
-            compacts_by_itself: config.compacts_by_itself(),
+            compacts_on_seal: config.has_background_compaction(),
             bytes_per_second: config.get_log_cleaner_io_max_bytes_per_second(),
-            idle_max: config.get_producer_id_expiration(),
+            producer_expiration: config.get_producer_id_expiration(),
             offsets_retention: config.get_offsets_retention(),
         }
     }
 
     /// Returns the tasks that are due at `now`, and reschedules each for one interval after `now`, however late it is.
     /// Compaction is also due if a log `has_sealed` a segment, unless background compaction is disabled.
-    fn take_due(&mut self, now: Instant, has_sealed: bool) -> Due {
-        Due {
+    fn take_due(&mut self, now: Instant, has_sealed: bool) -> DueTasks {
+        DueTasks {
             directory: self.directory.take_due(now),
             checkpoint: self.checkpoint.take_due(now),
             retention: self.retention.take_due(now),
-            expiry: self.expiry.take_due(now),
+            producer_expiry: self.producer_expiry.take_due(now),
             offsets: self.offsets.take_due(now),
-            compaction: self.compaction.take_due(now) || (has_sealed && self.compacts_by_itself),
+            compaction: self.compaction.take_due(now) || (has_sealed && self.compacts_on_seal),
         }
     }
 
@@ -337,12 +339,19 @@ impl Schedule {
 
     /// Returns the earliest due time of any task.
     fn next(&self) -> Option<Instant> {
-        let all = [&self.directory, &self.checkpoint, &self.retention, &self.expiry, &self.offsets, &self.compaction];
+        let all = [
+            &self.directory,
+            &self.checkpoint,
+            &self.retention,
+            &self.producer_expiry,
+            &self.offsets,
+            &self.compaction,
+        ];
         all.into_iter().filter_map(|every| every.next).min()
     }
 }
 
-impl Every {
+impl TaskInterval {
     fn take_due(&mut self, now: Instant) -> bool {
         let is_due = self.next.is_some_and(|next| next <= now);
         if is_due {
@@ -365,24 +374,30 @@ mod tests {
             .log_flush_offset_checkpoint_interval(3 * second)
             .log_retention_check_interval(2 * second)
             .offsets_retention_check_interval(4 * second);
-        let mut schedule = Schedule::new(&config, start);
+        let mut schedule = TaskSchedule::new(&config, start);
         let mut due = Vec::new();
         for tick in 0..=8 {
             due.push(schedule.take_due(start + tick * second, false));
             assert!(schedule.next().is_some_and(|next| start + tick * second < next));
         }
-        let times = |is_due: fn(&Due) -> bool| due.iter().map(|due| u8::from(is_due(due))).collect::<Vec<_>>();
+        let times = |is_due: fn(&DueTasks) -> bool| due.iter().map(|due| u8::from(is_due(due))).collect::<Vec<_>>();
         assert_eq!(times(|due| due.checkpoint), [0, 0, 0, 1, 0, 0, 1, 0, 0]);
         assert_eq!(times(|due| due.retention), [0, 0, 1, 0, 1, 0, 1, 0, 1]);
-        assert_eq!(times(|due| due.expiry), [0; 9]);
+        assert_eq!(times(|due| due.producer_expiry), [0; 9]);
         assert_eq!(times(|due| due.offsets), [0, 0, 0, 0, 1, 0, 0, 0, 1]);
         let late = schedule.take_due(start + 1000 * second, false);
-        let all =
-            Due { directory: true, checkpoint: true, retention: true, expiry: true, offsets: true, compaction: true };
+        let all = DueTasks {
+            directory: true,
+            checkpoint: true,
+            retention: true,
+            producer_expiry: true,
+            offsets: true,
+            compaction: true,
+        };
         assert_eq!(late, all, "overdue tasks should be due exactly once");
-        assert_eq!(schedule.take_due(start + 1000 * second, false), Due::default());
+        assert_eq!(schedule.take_due(start + 1000 * second, false), DueTasks::default());
         let sealed = schedule.take_due(start + 1000 * second, true);
-        assert_eq!(sealed, Due { compaction: true, ..Due::default() });
+        assert_eq!(sealed, DueTasks { compaction: true, ..DueTasks::default() });
     }
 
     #[test]
@@ -394,12 +409,12 @@ mod tests {
             .log_retention_check_interval(Duration::MAX)
             .offsets_retention_check_interval(Duration::MAX)
             .log_cleaner_backoff(Duration::MAX);
-        let mut schedule = Schedule::new(&config, start);
+        let mut schedule = TaskSchedule::new(&config, start);
         let due = schedule.take_due(start + Duration::from_secs(24 * 3600), false);
-        assert_eq!(due, Due { directory: true, expiry: true, ..Due::default() });
+        assert_eq!(due, DueTasks { directory: true, producer_expiry: true, ..DueTasks::default() });
         assert_eq!(
             schedule.take_due(start + Duration::from_secs(24 * 3600), true),
-            Due::default(),
+            DueTasks::default(),
             "background compaction is disabled"
         );
     }

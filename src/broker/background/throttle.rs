@@ -11,7 +11,7 @@ pub(in crate::broker) struct Throttle {
     /// The limit in bytes per second, or `None` for no limit.
     limit: Option<u64>,
     /// The start of the current measurement window, and the bytes counted in it.
-    since: Cell<Option<(Instant, u64)>>,
+    window: Cell<Option<(Instant, u64)>>,
 }
 
 /// The shortest pause that is worth sleeping for.
@@ -19,18 +19,18 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 impl Throttle {
     pub(in crate::broker) fn new(limit: Option<u64>) -> Self {
-        Throttle { limit, since: Cell::new(None) }
+        Throttle { limit, window: Cell::new(None) }
     }
 
     /// Counts `bytes` of I/O, and returns how long the caller must pause to stay within the limit.
     pub(super) fn pause_after(&self, bytes: usize, now: Instant) -> Duration {
         let Some(limit) = self.limit else { return Duration::ZERO };
-        let (began, before) = self.since.get().unwrap_or((now, 0));
-        let (sum, elapsed) = (before + bytes as u64, now.saturating_duration_since(began));
-        let takes = Duration::from_secs_f64(sum as f64 / limit as f64);
-        let pause = takes.saturating_sub(elapsed);
-        let goes_on = pause < PAUSE_MIN && elapsed < Duration::from_secs(1);
-        self.since.set(goes_on.then_some((began, sum)));
+        let (window_start, before) = self.window.get().unwrap_or((now, 0));
+        let (sum, elapsed) = (before + bytes as u64, now.saturating_duration_since(window_start));
+        let min_duration = Duration::from_secs_f64(sum as f64 / limit as f64);
+        let pause = min_duration.saturating_sub(elapsed);
+        let keeps_window = pause < PAUSE_MIN && elapsed < Duration::from_secs(1);
+        self.window.set(keeps_window.then_some((window_start, sum)));
         if pause < PAUSE_MIN { Duration::ZERO } else { pause }
     }
 }
@@ -40,13 +40,13 @@ mod tests {
     use super::*;
 
     /// Returns the simulated seconds for reading 1000 chunks of `chunk_len` bytes, if each read takes `read_time`.
-    fn seconds(limit: Option<u64>, piece: usize, each: Duration) -> f64 {
+    fn simulated_seconds(limit: Option<u64>, chunk_len: usize, read_time: Duration) -> f64 {
         #[expect(clippy::disallowed_methods, reason = "the test only needs an arbitrary instant")]
         let start = Instant::now();
         let (throttle, mut now) = (Throttle::new(limit), start);
         for _ in 0..1000 {
-            now += each;
-            now += throttle.pause_after(piece, now);
+            now += read_time;
+            now += throttle.pause_after(chunk_len, now);
         }
         now.duration_since(start).as_secs_f64()
     }
@@ -54,12 +54,12 @@ mod tests {
     #[test]
     fn rate_limit_holds_for_any_chunk_size() {
         let ms = Duration::from_millis(1);
-        assert!((seconds(None, 1 << 20, ms) - 1.0).abs() < 1e-6);
-        for piece in [100, 10_000, 1 << 20] {
-            let wanted = 1000.0 * piece as f64 / 1e6;
-            let took = seconds(Some(1_000_000), piece, Duration::ZERO);
-            assert!((took - wanted).abs() <= 0.03 + wanted / 100.0, "{piece}: {took} s instead of {wanted}");
+        assert!((simulated_seconds(None, 1 << 20, ms) - 1.0).abs() < 1e-6);
+        for chunk_len in [100, 10_000, 1 << 20] {
+            let expected = 1000.0 * chunk_len as f64 / 1e6;
+            let took = simulated_seconds(Some(1_000_000), chunk_len, Duration::ZERO);
+            assert!((took - expected).abs() <= 0.03 + expected / 100.0, "{chunk_len}: {took} s instead of {expected}");
         }
-        assert!(seconds(Some(u64::MAX), 1 << 20, ms) < 1.01, "I/O below the limit must not be throttled");
+        assert!(simulated_seconds(Some(u64::MAX), 1 << 20, ms) < 1.01, "I/O below the limit must not be throttled");
     }
 }

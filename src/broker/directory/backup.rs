@@ -11,7 +11,8 @@ use crate::error::{Error, Result};
 use crate::log::{Log, copy_file};
 use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::topic::{
-    BACKUP_MARK, CLOCKS, CheckpointReport, META_PROPERTIES, TRANSACTION_STATE_TOPIC, Topics, parse_partition_dir,
+    BACKUP_MARKER, CheckpointReport, META_PROPERTIES, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE,
+    parse_partition_dir,
 };
 use crate::types::TopicPartition;
 
@@ -23,32 +24,32 @@ pub(in crate::broker) fn copy_directory(
     directory: &DataDirectory,
     topics: &Topics,
     target: &Path,
-    hold: impl Sized,
+    guard: impl Sized,
 ) -> Result<CheckpointReport> {
     if target.as_os_str().is_empty() {
         return Err(Error::illegal_argument("the target path of the checkpoint is empty"));
     }
     let target = std::path::absolute(target).map_err(|error| Error::io("find", target, error))?;
     let disk = &*directory.disk;
-    check_free(directory, &target)?;
-    let beside = beside(&target);
-    check_replaceable(disk, &beside, &target)?;
-    let copied = build(directory, topics, &beside).and_then(|report| {
-        drop(hold);
-        verify_logs(directory, &beside)?;
-        rename(disk, &beside, &target).map_err(|error| Error::io("rename the checkpoint to", &target, error))?;
+    check_target_is_unused(directory, &target)?;
+    let staging = staging_path(&target);
+    check_replaceable(disk, &staging, &target)?;
+    let copied = build_copy(directory, topics, &staging).and_then(|report| {
+        drop(guard);
+        verify_logs(directory, &staging)?;
+        rename(disk, &staging, &target).map_err(|error| Error::io("rename the checkpoint to", &target, error))?;
         sync_parents(disk, &target)?;
         Ok(report)
     });
     if copied.is_err() {
-        let _ = disk.remove_dir(&beside); // best effort: a leftover `.tmp` directory is not mistaken for a backup
+        let _ = disk.remove_dir(&staging); // best effort: a leftover `.tmp` directory is not mistaken for a backup
     }
     copied
 }
 
 /// Returns whether the directory is a backup whose open transactions have yet to be aborted.
-pub(in crate::broker) fn has_backup_mark(directory: &DataDirectory) -> Result<bool> {
-    let mark = directory.path.join(BACKUP_MARK);
+pub(in crate::broker) fn has_backup_marker(directory: &DataDirectory) -> Result<bool> {
+    let mark = directory.path.join(BACKUP_MARKER);
     match directory.disk.entry(&mark) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -57,15 +58,15 @@ pub(in crate::broker) fn has_backup_mark(directory: &DataDirectory) -> Result<bo
 }
 
 /// Durably removes the backup marker, so that later opens do not abort open transactions.
-pub(in crate::broker) fn remove_backup_mark(directory: &DataDirectory) -> Result<()> {
-    let (disk, mark) = (&directory.disk, directory.path.join(BACKUP_MARK));
+pub(in crate::broker) fn remove_backup_marker(directory: &DataDirectory) -> Result<()> {
+    let (disk, mark) = (&directory.disk, directory.path.join(BACKUP_MARKER));
     let removed = disk.remove_file(&mark).and_then(|()| disk.sync_dir(&directory.path, SyncPoint::CleanMarkRemoved));
     removed.map_err(|error| Error::io("remove", &mark, error))
 }
 
 /// Checks that `target` is missing or empty, and is not inside the data directory.
-fn check_free(directory: &DataDirectory, target: &Path) -> Result<()> {
-    check_outside(directory, target)?;
+fn check_target_is_unused(directory: &DataDirectory, target: &Path) -> Result<()> {
+    check_outside_data_directory(directory, target)?;
     match directory.disk.list(target) {
         Ok(entries) if entries.is_empty() => Ok(()),
         Ok(_) => Err(Error::io("write the checkpoint", target, io::ErrorKind::DirectoryNotEmpty.into())),
@@ -76,13 +77,13 @@ fn check_free(directory: &DataDirectory, target: &Path) -> Result<()> {
 
 /// Checks that an existing `target` can be replaced by a rename, by replacing it with an empty directory. This reports
 /// the problem before any data is copied.
-fn check_replaceable(disk: &dyn Disk, beside: &Path, target: &Path) -> Result<()> {
+fn check_replaceable(disk: &dyn Disk, staging: &Path, target: &Path) -> Result<()> {
     if disk.entry(target).is_err() {
         return Ok(());
     }
-    disk.create_dir(beside).map_err(|error| Error::io("create the directory", beside, error))?;
-    rename(disk, beside, target).map_err(|error| {
-        let _ = disk.remove_dir(beside);
+    disk.create_dir(staging).map_err(|error| Error::io("create the directory", staging, error))?;
+    rename(disk, staging, target).map_err(|error| {
+        let _ = disk.remove_dir(staging);
         match error.kind() {
             io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => {
                 let reason = "the target of a checkpoint cannot be a mount point: use a subdirectory of it";
@@ -96,8 +97,8 @@ fn check_replaceable(disk: &dyn Disk, beside: &Path, target: &Path) -> Result<()
 /// Renames a directory, with retries. On Windows the rename fails while a virus scanner reads a new file in the
 /// directory, and each attempt waits 85 ms.
 fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
-    const TRIES: usize = 120;
-    for _ in 1..TRIES {
+    const ATTEMPTS: usize = 120;
+    for _ in 1..ATTEMPTS {
         match disk.rename(from, to) {
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
             renamed => return renamed,
@@ -108,8 +109,8 @@ fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 
 /// Checks that `path` is outside the data directory, even through symbolic links. Otherwise the backup would be part of
 /// its own source.
-fn check_outside(directory: &DataDirectory, path: &Path) -> Result<()> {
-    if real(path).starts_with(real(&directory.path)) {
+fn check_outside_data_directory(directory: &DataDirectory, path: &Path) -> Result<()> {
+    if resolve_symlinks(path).starts_with(resolve_symlinks(&directory.path)) {
         return Err(
             Error::illegal_argument("the target of a checkpoint must be outside the data directory").at_file(path)
         );
@@ -118,42 +119,42 @@ fn check_outside(directory: &DataDirectory, path: &Path) -> Result<()> {
 }
 
 /// Resolves symbolic links in the longest prefix of `path` that exists.
-fn real(path: &Path) -> PathBuf {
-    let resolved = path.ancestors().find_map(|there| {
-        let rest = path.strip_prefix(there).ok()?;
-        Some(there.canonicalize().ok()?.join(rest))
+fn resolve_symlinks(path: &Path) -> PathBuf {
+    let resolved = path.ancestors().find_map(|ancestor| {
+        let rest = path.strip_prefix(ancestor).ok()?;
+        Some(ancestor.canonicalize().ok()?.join(rest))
     });
     resolved.unwrap_or_else(|| path.to_owned())
 }
 
 /// Returns a unique path next to `target` for the staging directory, so that concurrent backups do not collide.
-fn beside(target: &Path) -> PathBuf {
+fn staging_path(target: &Path) -> PathBuf {
     let mut name = OsString::from(target);
     name.push(format!(".{}.tmp", Uuid::new_v4().simple()));
     PathBuf::from(name)
 }
 
-fn build(directory: &DataDirectory, topics: &Topics, beside: &Path) -> Result<CheckpointReport> {
+fn build_copy(directory: &DataDirectory, topics: &Topics, staging: &Path) -> Result<CheckpointReport> {
     let disk = &*directory.disk;
-    disk.create_dir(beside).map_err(|error| Error::io("create the directory", beside, error))?;
-    check_outside(directory, beside)?; // check again: now that the parents exist, ".." may resolve differently
-    let report = topics.copy_to(beside)?;
-    let meta = beside.join(META_PROPERTIES);
+    disk.create_dir(staging).map_err(|error| Error::io("create the directory", staging, error))?;
+    check_outside_data_directory(directory, staging)?; // check again: now that the parents exist, ".." may resolve differently
+    let report = topics.copy_to(staging)?;
+    let meta = staging.join(META_PROPERTIES);
     copy_file(disk, &directory.path.join(META_PROPERTIES), &meta)
         .and_then(|_| sync(disk, &meta))
         .map_err(|error| Error::io("copy", &meta, error))?;
     // Copy the clock file, if there is one, so that the backup also distrusts a wall clock that has jumped.
-    let clocks = beside.join(CLOCKS);
-    copy_file(disk, &directory.path.join(CLOCKS), &clocks)
-        .and_then(|is_there| if is_there { sync(disk, &clocks) } else { Ok(()) })
+    let clocks = staging.join(WALL_CLOCK_FILE);
+    copy_file(disk, &directory.path.join(WALL_CLOCK_FILE), &clocks)
+        .and_then(|exists| if exists { sync(disk, &clocks) } else { Ok(()) })
         .map_err(|error| Error::io("copy", &clocks, error))?;
     if topics.get(TRANSACTION_STATE_TOPIC).is_ok() {
-        let mark = beside.join(BACKUP_MARK);
+        let mark = staging.join(BACKUP_MARKER);
         disk.open(&mark, OpenMode::Create)
             .and_then(|file| file.sync(SyncPoint::Backup))
             .map_err(|error| Error::io("create", &mark, error))?;
     }
-    directory.mark_clean_at(beside)?; // also syncs the directory
+    directory.mark_clean_at(staging)?; // also syncs the directory
     Ok(report)
 }
 
@@ -190,7 +191,7 @@ mod tests {
     fn open(dir: &Path) -> (Broker, Arc<Faults>) {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
-        faults.pretends.store(true, Ordering::SeqCst);
+        faults.skips_syncs.store(true, Ordering::SeqCst);
         (Broker::open_on(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
     }
 
@@ -208,7 +209,7 @@ mod tests {
         broker.consumer(ConsumerConfig::new().group_id("g")).unwrap()
     }
 
-    fn seven() -> [(TopicPartition, OffsetAndMetadata); 1] {
+    fn commit_at_offset_7() -> [(TopicPartition, OffsetAndMetadata); 1] {
         [(TopicPartition::new("t", 0), OffsetAndMetadata::new(7))]
     }
 
@@ -218,7 +219,7 @@ mod tests {
         let (broker, faults) = open(dir.path());
         let mut consumer = prepare(&broker);
         *faults.next_sync.lock() = Some(io::ErrorKind::Other);
-        consumer.commit_sync_offsets(&seven()).unwrap_err();
+        consumer.commit_sync_offsets(&commit_at_offset_7()).unwrap_err();
         assert_eq!(committed(&broker), None);
         // After the failed sync, no tombstone can be written for the commit, so the topic name stays reserved until the
         // next open.
@@ -271,11 +272,11 @@ mod tests {
 
     #[test]
     fn incomplete_topic_deletion_blocks_backup() {
-        let mut refused = 0;
+        let mut rejected = 0;
         for changes in 0..20 {
             let dir = tempfile::tempdir().unwrap();
             let (broker, faults) = open(&dir.path().join("data"));
-            prepare(&broker).commit_sync_offsets(&seven()).unwrap();
+            prepare(&broker).commit_sync_offsets(&commit_at_offset_7()).unwrap();
             *faults.changes_left.lock() = Some(changes);
             if broker.delete_topic("t").is_ok() || broker.topic("t").is_ok() {
                 continue;
@@ -285,7 +286,7 @@ mod tests {
             let error = broker.checkpoint(&copy).unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::IllegalState { .. }), "{error}");
             assert!(error.to_string().contains("deleted topic t"), "{error}");
-            refused += 1;
+            rejected += 1;
             let finished = broker.delete_topic("t").is_ok();
             let broker = if finished {
                 broker
@@ -298,6 +299,6 @@ mod tests {
             copy.create_topic("t", 1, TopicConfig::new()).unwrap();
             assert_eq!(committed(&copy), None);
         }
-        assert!(refused > 0);
+        assert!(rejected > 0);
     }
 }

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::permissions::{check_writable, not_writable};
+use super::permissions::{check_writable, permission_error};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{DamagedFile, LeftBy};
+use crate::log::{DamagedFile, LastShutdown};
 use crate::sync::Arc;
-use crate::sys::{Disk, RUNNING, RunningMark, SyncPoint, write_atomically};
+use crate::sys::{Disk, RUNNING, RunningMarker, SyncPoint, write_atomically};
 use crate::topic::{
-    CLEAN_SHUTDOWN, DirectoryHold, LOCK, META_PROPERTIES, METRICS, TEMPORARY, id_text, is_meta_properties,
+    CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, TEMPORARY, encode_topic_id, is_meta_properties,
     marks_data_directory, read_text,
 };
 
@@ -28,8 +28,8 @@ pub(in crate::broker) struct DataDirectory {
     /// Whether the directory is new or was last closed cleanly.
     pub(in crate::broker) clean: bool,
     /// How the previous process ended. Unlike `clean`, this distinguishes a process kill from a system crash.
-    pub(in crate::broker) left_by: LeftBy,
-    pub(in crate::broker) hold: DirectoryHold,
+    pub(in crate::broker) previous_exit: LastShutdown,
+    pub(in crate::broker) lock: DataDirectoryLock,
 }
 
 impl DataDirectory {
@@ -39,9 +39,9 @@ impl DataDirectory {
     /// recovery.
     pub(in crate::broker) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self> {
         disk.create_dir(path).map_err(|error| Error::io("create the data directory", path, error))?;
-        let hold = DirectoryHold::open(path, &*disk)?;
-        refuse_foreign(path, &*disk)?; // before locking, which would create a lock file in it
-        hold.lock(not_writable)?;
+        let lock = DataDirectoryLock::open(path, &*disk)?;
+        reject_unrelated_directory(path, &*disk)?; // before locking, which would create a lock file in it
+        lock.lock(permission_error)?;
         let names: Vec<_> = list(path, &*disk)?;
         check_writable(path, &names, &*disk)?;
         if names.iter().any(|name| name == METRICS) {
@@ -49,19 +49,19 @@ impl DataDirectory {
         }
         let created = !names.iter().any(|name| marks_data_directory(name));
         let clean = created || names.iter().any(|name| name == CLEAN_SHUTDOWN);
-        let was_running = names.iter().any(|name| name == RUNNING) && RunningMark::take(&*disk, path);
-        let left_by = match (clean, was_running) {
-            (true, _) => LeftBy::Close,
-            (false, true) => LeftBy::Kill,
-            (false, false) => LeftBy::Crash,
+        let was_running = names.iter().any(|name| name == RUNNING) && RunningMarker::take(&*disk, path);
+        let previous_exit = match (clean, was_running) {
+            (true, _) => LastShutdown::Close,
+            (false, true) => LastShutdown::Kill,
+            (false, false) => LastShutdown::Crash,
         };
-        let directory = DataDirectory { path: path.to_owned(), disk, created, clean, left_by, hold };
+        let directory = DataDirectory { path: path.to_owned(), disk, created, clean, previous_exit, lock };
         if !names.iter().any(|name| name == META_PROPERTIES) {
-            directory.mark_as_ours()?;
-            directory.hold.lock_mark();
+            directory.write_meta_properties()?;
+            directory.lock.lock_meta_properties();
         }
         if !created {
-            directory.remove_clean_mark()?;
+            directory.remove_clean_shutdown_marker()?;
         }
         Ok(directory)
     }
@@ -83,7 +83,7 @@ impl DataDirectory {
     /// Returns Kafka's `cluster.id` and `node.id` from `meta.properties`. The defaults are the nil UUID and 0.
     #[cfg(feature = "server")]
     pub(in crate::broker) fn identity(&self) -> (String, i32) {
-        let cluster_id = self.property("cluster.id").unwrap_or_else(|| id_text(Uuid::nil()));
+        let cluster_id = self.property("cluster.id").unwrap_or_else(|| encode_topic_id(Uuid::nil()));
         let node_id = self.property("node.id").and_then(|id| id.parse().ok()).filter(|id| 0 <= *id);
         (cluster_id, node_id.unwrap_or(0))
     }
@@ -95,9 +95,9 @@ impl DataDirectory {
         (!value.is_empty()).then(|| value.to_owned())
     }
 
-    fn mark_as_ours(&self) -> Result<()> {
+    fn write_meta_properties(&self) -> Result<()> {
         sync_parents(&*self.disk, &self.path)?;
-        let [cluster, directory] = [Uuid::new_v4(), Uuid::new_v4()].map(id_text);
+        let [cluster, directory] = [Uuid::new_v4(), Uuid::new_v4()].map(encode_topic_id);
         let text = format!("version=1\nnode.id=0\ncluster.id={cluster}\ndirectory.id={directory}\n");
         let path = self.path.join(META_PROPERTIES);
         let points = [SyncPoint::MetaProperties, SyncPoint::MetaPropertiesName];
@@ -106,7 +106,7 @@ impl DataDirectory {
 
     /// Removes the clean-shutdown marker. Syncs the directory even if the marker is missing, because an earlier process
     /// may have removed it and crashed before its own sync.
-    fn remove_clean_mark(&self) -> Result<()> {
+    fn remove_clean_shutdown_marker(&self) -> Result<()> {
         let path = self.path.join(CLEAN_SHUTDOWN);
         let removed = if self.clean { self.disk.remove_file(&path) } else { Ok(()) };
         removed
@@ -160,7 +160,7 @@ pub(in crate::broker) fn check_is_data_directory(path: &Path, disk: &dyn Disk) -
 }
 
 /// Fails if the directory has unrelated content and no file that identifies it as a data directory.
-fn refuse_foreign(path: &Path, disk: &dyn Disk) -> Result<()> {
+fn reject_unrelated_directory(path: &Path, disk: &dyn Disk) -> Result<()> {
     let names = list(path, disk)?;
     if names.iter().any(|name| marks_data_directory(name)) {
         return Ok(());
@@ -193,10 +193,10 @@ mod tests {
         let broker = Broker::open(&data).unwrap();
         broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
         fs::rename(&data, &old).unwrap();
-        broker.engine().topics.look_after_directory();
+        broker.engine().topics.check_directory_not_replaced();
         send(&broker).unwrap();
         fs::create_dir(&data).unwrap();
-        broker.engine().topics.look_after_directory();
+        broker.engine().topics.check_directory_not_replaced();
         let error = send(&broker).unwrap_err();
         let cause = std::error::Error::source(&error).map(ToString::to_string);
         assert!(cause.is_some_and(|cause| cause.contains("its records are in")), "{error:?}");

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::broker::Broker;
-use crate::broker::background::threads::Background;
+use crate::broker::background::threads::BackgroundMode;
 use crate::client::ProducerRecord;
 use crate::clock::SystemClock;
 use crate::config::{BrokerConfig, CleanupPolicy, ConsumerConfig, ProducerConfig, TopicConfig};
@@ -22,7 +22,7 @@ fn open(dir: &Path) -> (Broker, Arc<Faults>) {
     // Disable background compaction, which would free inodes at unpredictable times.
     let config = BrokerConfig::new().log_cleaner_backoff(Duration::MAX);
     let clock = Arc::new(SystemClock);
-    (Broker::open_configured(dir, Arc::new(disk), clock, config, Background::Threads).unwrap(), faults)
+    (Broker::open_configured(dir, Arc::new(disk), clock, config, BackgroundMode::Threads).unwrap(), faults)
 }
 
 /// Creates the topics `deleted` and `compacted`, each with several segments and a committed offset.
@@ -44,7 +44,7 @@ fn prepare(broker: &Broker) {
 }
 
 /// Exhausts the inodes, runs `free`, and asserts that a topic can be created afterwards.
-fn make_room(free: impl Fn(&Broker)) {
+fn assert_frees_inodes(free: impl Fn(&Broker)) {
     let dir = tempfile::tempdir().unwrap();
     let (broker, faults) = open(dir.path());
     prepare(&broker);
@@ -67,12 +67,12 @@ fn make_room(free: impl Fn(&Broker)) {
 
 #[test]
 fn topic_deletion_works_without_free_inodes() {
-    make_room(|broker| broker.delete_topic("deleted").unwrap());
+    assert_frees_inodes(|broker| broker.delete_topic("deleted").unwrap());
 }
 
 #[test]
 fn record_deletion_works_without_free_inodes() {
-    make_room(|broker| {
+    assert_frees_inodes(|broker| {
         let partition = broker.partition(&TopicPartition::new("deleted", 0)).unwrap();
         assert_eq!(partition.delete_records(RECORDS).unwrap(), RECORDS);
         assert_eq!(partition.log().unwrap().size(), 0);
@@ -81,7 +81,7 @@ fn record_deletion_works_without_free_inodes() {
 
 #[test]
 fn retention_works_without_free_inodes() {
-    make_room(|broker| {
+    assert_frees_inodes(|broker| {
         // Changing the settings also creates a file.
         let config = TopicConfig::new().internal_segment_bytes(1000).retention_bytes(Some(0));
         broker.alter_topic("deleted", config).unwrap();
@@ -91,5 +91,5 @@ fn retention_works_without_free_inodes() {
 
 #[test]
 fn compaction_works_without_free_inodes() {
-    make_room(|broker| assert!(broker.compact_now().unwrap().records_removed > 0));
+    assert_frees_inodes(|broker| assert!(broker.compact_now().unwrap().records_removed > 0));
 }

@@ -8,51 +8,58 @@ use std::path::Path;
 
 use crate::error::{Error, Result};
 use crate::segment::SegmentFile;
-use crate::sys::{Disk, Owner, TEMPORARY, access, owner};
-use crate::topic::{METRICS_BESIDE, PRODUCER_IDS_BESIDE, parse_partition_dir, topic_of_file};
+use crate::sys::{Disk, FileOwner, TEMPORARY, access, owner};
+use crate::topic::{METRICS_TEMP, PRODUCER_IDS_TEMP, parse_partition_dir, topic_of_file};
 
 /// Fails unless this user can write to the data directory, each partition directory, each active segment, and any
 /// leftover temporary files. `names` lists the data directory. Other files are replaced by rename, which needs only the
 /// permission of their directory.
 pub(super) fn check_writable(path: &Path, names: &[String], disk: &dyn Disk) -> Result<()> {
-    check(path, true)?;
+    check_write_access(path, true)?;
     for name in names {
         let path = path.join(name);
         if let Some((topic, _)) = parse_partition_dir(name).filter(|_| path.is_dir()) {
-            let is_ours = names.iter().any(|name| topic_of_file(name) == Some(topic));
+            let has_topic_file = names.iter().any(|name| topic_of_file(name) == Some(topic));
             let found = disk.names(&path);
             let has_log = |names: &Vec<String>| names.iter().any(|name| SegmentFile::Log.base_of(name).is_some());
-            if !is_ours && !found.as_ref().is_ok_and(has_log) {
+            if !has_topic_file && !found.as_ref().is_ok_and(has_log) {
                 continue; // an unrelated directory whose name resembles a partition
             }
-            check(&path, true)?;
+            check_write_access(&path, true)?;
             let names = found.map_err(|error| Error::io("list", &path, error))?;
             let logs = names.iter().filter(|name| SegmentFile::Log.base_of(name).is_some());
-            let left = names.iter().filter(|name| *name == TEMPORARY);
-            logs.max().into_iter().chain(left).try_for_each(|name| check(&path.join(name), false))?;
-        } else if [TEMPORARY, PRODUCER_IDS_BESIDE, METRICS_BESIDE].contains(&name.as_str()) {
-            check(&path, false)?;
+            let temp_files = names.iter().filter(|name| *name == TEMPORARY);
+            logs.max()
+                .into_iter()
+                .chain(temp_files)
+                .try_for_each(|name| check_write_access(&path.join(name), false))?;
+        } else if [TEMPORARY, PRODUCER_IDS_TEMP, METRICS_TEMP].contains(&name.as_str()) {
+            check_write_access(&path, false)?;
         }
     }
     Ok(())
 }
 
 /// Fails if write access to `path` is denied. Other errors are ignored here, and reported by the later write.
-fn check(path: &Path, is_dir: bool) -> Result<()> {
+fn check_write_access(path: &Path, is_dir: bool) -> Result<()> {
     match access(path, is_dir) {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(not_writable("write to it", path, error)),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Err(permission_error("write to it", path, error))
+        }
         _ => Ok(()),
     }
 }
 
 /// Converts an I/O error on `path` into an [`Error`]. For a permission error, the message includes the file's owner or
 /// mode, and advice.
-pub(super) fn not_writable(operation: &'static str, path: &Path, error: io::Error) -> Error {
+pub(super) fn permission_error(operation: &'static str, path: &Path, error: io::Error) -> Error {
     let found = if error.kind() == io::ErrorKind::PermissionDenied { owner(path) } else { None };
     let reason = match found {
         None => return Error::io(operation, path, error),
-        Some(Owner::Ours { mode }) => format!("{error}; its mode {mode:o} does not allow its owner to write to it"),
-        Some(Owner::Other { owner, user }) => format!(
+        Some(FileOwner::CurrentUser { mode }) => {
+            format!("{error}; its mode {mode:o} does not allow its owner to write to it")
+        }
+        Some(FileOwner::Other { owner, user }) => format!(
             "{error}; it belongs to user {owner}, but this process runs as user {user}: open the data directory \
              as {owner}, change its owner to {user} (chown -R), or use ReadOnlyBroker if you only need to read"
         ),

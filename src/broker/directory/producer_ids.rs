@@ -27,11 +27,11 @@ use uuid::Uuid;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::DamagedFile;
 use crate::sync::{Arc, Mutex};
-use crate::sys::{Disk, Reserve, SyncPoint, write_by_way_of};
-use crate::topic::{PRODUCER_IDS, PRODUCER_IDS_BESIDE, read_text};
+use crate::sys::{Disk, Reserve, SyncPoint, write_via_temporary};
+use crate::topic::{PRODUCER_IDS, PRODUCER_IDS_TEMP, read_text};
 
 /// Number of ids per block, as in Kafka. Each block costs one write, and a crash skips at most one block.
-const BLOCK: i64 = 1000;
+const BLOCK_SIZE: i64 = 1000;
 
 /// The exclusive upper bound for a random first id. It leaves the same number of ids above it.
 const RANDOM_END: u128 = 1 << 62;
@@ -43,11 +43,11 @@ pub(crate) struct ProducerIds {
     path: PathBuf,
     /// Lets the file be written on a full disk, because freeing space may itself require a producer to write a record.
     reserve: Arc<Reserve>,
-    given: Mutex<Given>,
+    state: Mutex<ProducerIdState>,
 }
 
 #[derive(Debug, Default)]
-struct Given {
+struct ProducerIdState {
     /// The unused ids of the block that the file has reserved.
     block: Range<i64>,
     /// The start of the next block, or `None` until the file has been read.
@@ -59,7 +59,7 @@ struct Given {
 impl ProducerIds {
     /// Creates the allocator for the data directory `dir`, without any I/O.
     pub(in crate::broker) fn new(disk: Arc<dyn Disk>, dir: &Path, reserve: Arc<Reserve>) -> Self {
-        ProducerIds { disk, path: dir.join(PRODUCER_IDS), reserve, given: Mutex::default() }
+        ProducerIds { disk, path: dir.join(PRODUCER_IDS), reserve, state: Mutex::default() }
     }
 
     /// Allocates an id that has never been used and will not be allocated again.
@@ -68,23 +68,23 @@ impl ProducerIds {
     ///
     /// A disk error if the next block cannot be reserved, in which case the next call retries. `Closed` after shutdown.
     pub(crate) fn next(&self) -> Result<i64> {
-        let mut given = self.given.lock();
-        if given.closed {
+        let mut state = self.state.lock();
+        if state.closed {
             return Err(Error::new(ErrorKind::Closed));
         }
-        if let Some(id) = given.block.next() {
+        if let Some(id) = state.block.next() {
             return Ok(id);
         }
-        let begin = match given.next.filter(|next| is_possible(*next)) {
+        let block_start = match state.next.filter(|next| is_valid_block_start(*next)) {
             Some(next) => next,
-            None => self.load()?.unwrap_or_else(random_begin),
+            None => self.load()?.unwrap_or_else(random_block_start),
         };
-        let end = begin + BLOCK;
-        given.next = Some(begin); // a failed write allocates no id, so the retry can start here too
+        let end = block_start + BLOCK_SIZE;
+        state.next = Some(block_start); // a failed write allocates no id, so the retry can start here too
         self.store(end)?;
-        given.next = Some(end);
-        given.block = begin + 1..end;
-        Ok(begin)
+        state.next = Some(end);
+        state.block = block_start + 1..end;
+        Ok(block_start)
     }
 
     /// Returns a report for the `producer-ids` file if it is corrupt.
@@ -101,7 +101,7 @@ impl ProducerIds {
 
     /// Makes all further allocations fail.
     pub(in crate::broker) fn close(&self) {
-        self.given.lock().closed = true;
+        self.state.lock().closed = true;
     }
 
     /// Reads the start of the next block. Returns `None` if the file is missing or corrupt.
@@ -115,18 +115,18 @@ impl ProducerIds {
 
     fn store(&self, next: i64) -> Result<()> {
         let (text, points) = (to_text(next), [SyncPoint::ProducerIds, SyncPoint::ProducerIdsName]);
-        let store = || write_by_way_of(&*self.disk, PRODUCER_IDS_BESIDE, &self.path, text.as_bytes(), points);
+        let store = || write_via_temporary(&*self.disk, PRODUCER_IDS_TEMP, &self.path, text.as_bytes(), points);
         self.reserve.with_io(store).map_err(|error| Error::io("write the producer ids", &self.path, error))
     }
 }
 
-fn random_begin() -> i64 {
-    i64::try_from(Uuid::new_v4().as_u128() % RANDOM_END).unwrap_or(0) / BLOCK * BLOCK
+fn random_block_start() -> i64 {
+    i64::try_from(Uuid::new_v4().as_u128() % RANDOM_END).unwrap_or(0) / BLOCK_SIZE * BLOCK_SIZE
 }
 
 /// Returns whether a whole block of non-negative ids can start at `next`.
-fn is_possible(next: i64) -> bool {
-    (0..=i64::MAX - BLOCK).contains(&next)
+fn is_valid_block_start(next: i64) -> bool {
+    (0..=i64::MAX - BLOCK_SIZE).contains(&next)
 }
 
 fn to_text(next: i64) -> String {
@@ -137,7 +137,7 @@ fn to_text(next: i64) -> String {
 
 fn from_text(text: &str) -> Option<i64> {
     let next = text.lines().find_map(|line| line.strip_prefix("next-id "))?.parse().ok()?;
-    (is_possible(next) && to_text(next) == text).then_some(next)
+    (is_valid_block_start(next) && to_text(next) == text).then_some(next)
 }
 
 #[cfg(test)]
@@ -151,7 +151,7 @@ mod tests {
         ProducerIds::new(Arc::new(RealDisk::default()), dir, Arc::default())
     }
 
-    fn take(ids: &ProducerIds, count: usize, seen: &mut HashSet<i64>) {
+    fn allocate_unique(ids: &ProducerIds, count: usize, seen: &mut HashSet<i64>) {
         for _ in 0..count {
             let id = ids.next().unwrap();
             assert!(0 <= id && seen.insert(id), "id {id} was allocated twice");
@@ -162,7 +162,7 @@ mod tests {
     fn ids_are_unique_across_blocks_and_restarts() {
         let (dir, mut seen) = (tempfile::tempdir().unwrap(), HashSet::new());
         for count in [1, 2500, 3, 999, 1000, 1001] {
-            take(&ids(dir.path()), count, &mut seen); // not closed, as if the process were killed
+            allocate_unique(&ids(dir.path()), count, &mut seen); // not closed, as if the process were killed
         }
         let (lowest, highest) = (seen.iter().min().unwrap(), seen.iter().max().unwrap());
         assert!(highest - lowest < 12_000, "blocks should be consecutive");
@@ -188,18 +188,18 @@ mod tests {
     fn ids_stay_unique_when_the_file_is_missing_or_corrupt() {
         let (dir, mut seen) = (tempfile::tempdir().unwrap(), HashSet::new());
         let path = dir.path().join(PRODUCER_IDS);
-        let spoil: [fn(&Path); 5] = [
+        let corrupt: [fn(&Path); 5] = [
             |path| std::fs::remove_file(path).unwrap(),
             |path| std::fs::write(path, "").unwrap(),
             |path| std::fs::write(path, "0\n1\nnext-id 00000000000000000000\ncrc32 00000000\n").unwrap(),
             |path| std::fs::write(path, [0xff; 60]).unwrap(),
             |path| std::fs::write(path, to_text(i64::MAX - 3)).unwrap(),
         ];
-        for spoil in spoil {
-            take(&ids(dir.path()), 1500, &mut seen);
-            spoil(&path);
+        for corrupt in corrupt {
+            allocate_unique(&ids(dir.path()), 1500, &mut seen);
+            corrupt(&path);
         }
-        take(&ids(dir.path()), 1500, &mut seen);
+        allocate_unique(&ids(dir.path()), 1500, &mut seen);
     }
 
     #[test]
@@ -223,58 +223,58 @@ mod tests {
         for fault in [&faults.next_create, &faults.next_write, &faults.next_sync, &faults.next_rename] {
             *fault.lock() = Some(io::ErrorKind::Other);
             ids.next().unwrap_err();
-            take(&ids, 1000, &mut seen); // uses up one block
+            allocate_unique(&ids, 1000, &mut seen); // uses up one block
         }
         *faults.next_rename.lock() = Some(io::ErrorKind::Other);
         ids.next().unwrap_err();
-        take(&self::ids(dir.path()), 1001, &mut seen);
+        allocate_unique(&self::ids(dir.path()), 1001, &mut seen);
     }
 
     /// Returns how many ids are allocated a second time after simulated power cuts, with the sync `skipped_sync`
     /// disabled.
     #[cfg(feature = "simulation")]
-    fn given_again(off: Option<SyncPoint>) -> usize {
+    fn count_reused_ids(skipped_sync: Option<SyncPoint>) -> usize {
         use crate::simulation::{Cut, SimulatedDisk, Survival};
 
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         std::fs::create_dir(&data).unwrap();
         let disk = SimulatedDisk::new();
-        if let Some(point) = off {
+        if let Some(point) = skipped_sync {
             disk.switch_off(point);
         }
-        let mut given = Vec::new(); // each id with the number of disk operations at its allocation
+        let mut allocated = Vec::new(); // each id with the number of disk operations at its allocation
         for count in [1, 1500, 1001] {
             let ids = ProducerIds::new(Arc::new(disk.clone()), &data, Arc::default());
             for _ in 0..count {
-                given.push((ids.next().unwrap(), disk.operations()));
+                allocated.push((ids.next().unwrap(), disk.operations()));
             }
         }
-        let mut again = 0;
+        let mut reused = 0;
         for at in 1..=disk.operations() {
             for (survival, seed) in
                 [(Survival::Nothing, 0)].into_iter().chain((1..=20).map(|seed| (Survival::Some, seed)))
             {
                 let after = tempfile::tempdir().unwrap();
                 disk.cut(&Cut { at, survival, seed }).write(&data, after.path()).unwrap();
-                let mut seen: HashSet<_> = given.iter().filter(|(_, by)| *by <= at).map(|(id, _)| *id).collect();
+                let mut seen: HashSet<_> = allocated.iter().filter(|(_, by)| *by <= at).map(|(id, _)| *id).collect();
                 let ids = ids(after.path());
-                again += (0..1500).filter(|_| !seen.insert(ids.next().unwrap())).count();
+                reused += (0..1500).filter(|_| !seen.insert(ids.next().unwrap())).count();
             }
         }
-        again
+        reused
     }
 
     #[test]
     #[cfg(feature = "simulation")]
     fn ids_stay_unique_after_a_power_cut() {
-        assert_eq!(given_again(None), 0);
+        assert_eq!(count_reused_ids(None), 0);
         assert!(
-            given_again(Some(SyncPoint::ProducerIdsName)) > 0,
+            count_reused_ids(Some(SyncPoint::ProducerIdsName)) > 0,
             "omitting the directory sync should cause duplicate ids"
         );
         // Without the sync of its content, the file is corrupt. That is detected, so no id is reused.
-        assert_eq!(given_again(Some(SyncPoint::ProducerIds)), 0);
+        assert_eq!(count_reused_ids(Some(SyncPoint::ProducerIds)), 0);
     }
 
     #[test]

@@ -6,14 +6,14 @@
 
 use std::fmt::{self, Write};
 
-use crate::broker::engine::{Engine, MirrorCounts};
+use crate::broker::engine::{Engine, MirrorMetrics};
 use crate::group::SHARE_PROTOCOL_TYPE;
 use crate::log::LogCounts;
 use crate::topic::RecoveryReport;
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::broker) enum Kind {
+pub(in crate::broker) enum MetricKind {
     /// A current value, which can rise and fall.
     Gauge,
     /// A running total, which only grows while the broker is open.
@@ -24,46 +24,54 @@ pub(in crate::broker) enum Kind {
 #[derive(Debug)]
 pub(in crate::broker) struct Metric {
     pub(in crate::broker) name: &'static str,
-    pub(in crate::broker) kind: Kind,
+    pub(in crate::broker) kind: MetricKind,
     pub(in crate::broker) labels: &'static [&'static str],
     pub(in crate::broker) help: &'static str,
     /// For each sample, the label values in the order of `labels`, and the measured value.
     pub(in crate::broker) samples: Vec<(Vec<String>, f64)>,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for MetricKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Kind::Gauge => "gauge",
-            Kind::Counter => "counter",
+            MetricKind::Gauge => "gauge",
+            MetricKind::Counter => "counter",
         })
     }
 }
 
 /// Collects all metrics. The values of different partitions can be from slightly different moments.
 pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> Vec<Metric> {
-    let mut found = Found::default();
-    found.add_store(engine);
-    found.add_syncs(engine);
-    found.add_cleaner(engine);
-    found.add_topics(engine);
-    found.add_groups(engine);
-    found.add_queues(engine);
-    found.add_mirrors(engine);
+    let mut collector = MetricCollector::default();
+    collector.add_store(engine);
+    collector.add_syncs(engine);
+    collector.add_cleaner(engine);
+    collector.add_topics(engine);
+    collector.add_groups(engine);
+    collector.add_queues(engine);
+    collector.add_mirrors(engine);
     let schedule = engine.schedule.stats();
-    found.counter("thalweg_scheduled_sent_total", "Scheduled records that were appended to their topic", schedule.sent);
+    collector.counter(
+        "thalweg_scheduled_sent_total",
+        "Scheduled records that were appended to their topic",
+        schedule.sent,
+    );
     let lost = schedule.without_topic + schedule.refused;
-    found.counter("thalweg_scheduled_lost_total", "Scheduled records whose topic was deleted or rejected them", lost);
+    collector.counter(
+        "thalweg_scheduled_lost_total",
+        "Scheduled records whose topic was deleted or rejected them",
+        lost,
+    );
     let interval = engine.config.get_metrics_interval().as_secs_f64();
-    found.gauge("thalweg_metrics_interval_seconds", "Time between two updates of these metrics", interval);
-    found.gauge(
+    collector.gauge("thalweg_metrics_interval_seconds", "Time between two updates of these metrics", interval);
+    collector.gauge(
         "thalweg_recovery_seconds",
         "Time taken to open and recover the data directory",
         recovery.elapsed.as_secs_f64(),
     );
     let cut = recovery.cut_bytes() as f64;
-    found.gauge("thalweg_recovery_cut_bytes", "Bytes that recovery truncated from logs at startup", cut);
-    found.0
+    collector.gauge("thalweg_recovery_cut_bytes", "Bytes that recovery truncated from logs at startup", cut);
+    collector.0
 }
 
 /// Encodes the metrics in the Prometheus text format.
@@ -71,36 +79,36 @@ pub(in crate::broker) fn to_text(metrics: &[Metric]) -> String {
     let mut text = String::new();
     for Metric { name, kind, labels, help, samples } in metrics {
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}"); // writing to a String cannot fail
-        for (values, number) in samples {
+        for (values, sample) in samples {
             text.push_str(name);
-            for (at, (label, value)) in labels.iter().zip(values).enumerate() {
+            for (index, (label, value)) in labels.iter().zip(values).enumerate() {
                 let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-                let _ = write!(text, "{}{label}=\"{value}\"", if at == 0 { '{' } else { ',' });
+                let _ = write!(text, "{}{label}=\"{value}\"", if index == 0 { '{' } else { ',' });
             }
-            let _ = writeln!(text, "{} {number}", if values.is_empty() { "" } else { "}" });
+            let _ = writeln!(text, "{} {sample}", if values.is_empty() { "" } else { "}" });
         }
     }
     text
 }
 
 #[derive(Default)]
-struct Found(Vec<Metric>);
+struct MetricCollector(Vec<Metric>);
 
 type Samples = Vec<(Vec<String>, f64)>;
 
-impl Found {
-    fn gauge(&mut self, name: &'static str, help: &'static str, number: f64) {
-        self.add(name, Kind::Gauge, &[], help, vec![(Vec::new(), number)]);
+impl MetricCollector {
+    fn gauge(&mut self, name: &'static str, help: &'static str, value: f64) {
+        self.add(name, MetricKind::Gauge, &[], help, vec![(Vec::new(), value)]);
     }
 
-    fn counter(&mut self, name: &'static str, help: &'static str, number: u64) {
-        self.add(name, Kind::Counter, &[], help, vec![(Vec::new(), number as f64)]);
+    fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
+        self.add(name, MetricKind::Counter, &[], help, vec![(Vec::new(), value as f64)]);
     }
 
     fn add(
         &mut self,
         name: &'static str,
-        kind: Kind,
+        kind: MetricKind,
         labels: &'static [&'static str],
         help: &'static str,
         samples: Samples,
@@ -129,7 +137,7 @@ impl Found {
         );
         self.gauge("thalweg_store_bytes", "Bytes of record batches in all logs", stats.bytes as f64);
         let limit = stats.bytes_max.map(|bytes| (Vec::new(), bytes as f64)).into_iter().collect();
-        self.add("thalweg_store_max_bytes", Kind::Gauge, &[], "`store.max.bytes`, if it is set", limit);
+        self.add("thalweg_store_max_bytes", MetricKind::Gauge, &[], "`store.max.bytes`, if it is set", limit);
         let pinned = stats.pinned_bytes as f64;
         self.gauge("thalweg_store_pinned_bytes", "Bytes of deleted segments that readers still reference", pinned);
         self.gauge("thalweg_mapped_segments", "Number of memory-mapped segments", stats.mapped_segments as f64);
@@ -151,7 +159,7 @@ impl Found {
         let times = [("0.50", syncs.median), ("0.99", syncs.p99), ("1", syncs.max)];
         self.add(
             "kafka_log_logflushstats_logflushrateandtimems",
-            Kind::Gauge,
+            MetricKind::Gauge,
             &["quantile"],
             "Sync duration in milliseconds, over the last 256 syncs",
             times.map(|(quantile, time)| (vec![quantile.to_owned()], time.as_secs_f64() * 1000.0)).into(),
@@ -194,13 +202,19 @@ impl Found {
         }
         self.add(
             "kafka_server_brokertopicmetrics_messagesin_total",
-            Kind::Counter,
+            MetricKind::Counter,
             &["topic"],
             "Records ever appended to the topic, as the sum of its log end offsets",
             records,
         );
-        self.add("kafka_log_log_size", Kind::Gauge, &["topic"], "Bytes of record batches in the topic", bytes);
-        self.add("kafka_log_log_numlogsegments", Kind::Gauge, &["topic"], "Number of segments in the topic", segments);
+        self.add("kafka_log_log_size", MetricKind::Gauge, &["topic"], "Bytes of record batches in the topic", bytes);
+        self.add(
+            "kafka_log_log_numlogsegments",
+            MetricKind::Gauge,
+            &["topic"],
+            "Number of segments in the topic",
+            segments,
+        );
     }
 
     fn add_groups(&mut self, engine: &Engine) {
@@ -210,23 +224,23 @@ impl Found {
         for group in engine.coordinator.describe_all() {
             let name = &group.listing.group;
             members.push((vec![name.clone()], group.members.len() as f64));
-            for of_topic in group.offsets.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
-                let lag: i64 = of_topic.iter().filter_map(|offset| offset.lag()).sum();
-                let topic = of_topic.first().map(|first| first.partition.topic().to_owned());
+            for topic_partitions in group.offsets.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
+                let lag: i64 = topic_partitions.iter().filter_map(|offset| offset.lag()).sum();
+                let topic = topic_partitions.first().map(|first| first.partition.topic().to_owned());
                 lags.extend(topic.map(|topic| (vec![name.clone(), topic], lag as f64)));
             }
         }
-        let of_group = &["consumergroup"];
+        let group_label = &["consumergroup"];
         self.add(
             "kafka_consumergroup_members",
-            Kind::Gauge,
-            of_group,
+            MetricKind::Gauge,
+            group_label,
             "Number of members in a consumer group",
             members,
         );
         self.add(
             "kafka_consumergroup_lag",
-            Kind::Gauge,
+            MetricKind::Gauge,
             &["consumergroup", "topic"],
             "Records that a consumer group has not yet read",
             lags,
@@ -235,39 +249,39 @@ impl Found {
 
     fn add_mirrors(&mut self, engine: &Engine) {
         let mirrors = engine.mirrors.lock().clone();
-        let of = |number: fn(&MirrorCounts) -> f64| {
-            mirrors.iter().map(|(id, counts)| (vec![id.clone()], number(counts))).collect::<Samples>()
+        let samples_of = |value_of: fn(&MirrorMetrics) -> f64| {
+            mirrors.iter().map(|(id, counts)| (vec![id.clone()], value_of(counts))).collect::<Samples>()
         };
         for (name, kind, help, samples) in [
             (
                 "thalweg_mirror_backlog",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 "Offsets that a mirror has not yet replicated",
-                of(|counts| counts.backlog as f64),
+                samples_of(|counts| counts.backlog as f64),
             ),
             (
                 "thalweg_mirror_failing",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 "1 while a mirror cannot replicate any records",
-                of(|counts| f64::from(u8::from(counts.is_failing))),
+                samples_of(|counts| f64::from(u8::from(counts.is_failing))),
             ),
             (
                 "thalweg_mirror_handed_over_total",
-                Kind::Counter,
+                MetricKind::Counter,
                 "Records that a mirror has replicated to the cluster",
-                of(|counts| counts.handed_over as f64),
+                samples_of(|counts| counts.mirrored as f64),
             ),
             (
                 "thalweg_mirror_lag_seconds",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 "Age of the oldest record that a mirror has not yet replicated",
-                of(|counts| counts.lag.as_secs_f64()),
+                samples_of(|counts| counts.lag.as_secs_f64()),
             ),
             (
                 "thalweg_mirror_lost_total",
-                Kind::Counter,
+                MetricKind::Counter,
                 "Offsets that were deleted before they were replicated",
-                of(|counts| counts.lost as f64),
+                samples_of(|counts| counts.lost as f64),
             ),
         ] {
             self.add(name, kind, &["mirror"], help, samples);
@@ -277,32 +291,37 @@ impl Found {
             Some((vec![id.clone(), error.to_string()], *time as f64 / 1000.0))
         });
         let help = "Unix time of a mirror's most recent error";
-        self.add("thalweg_mirror_last_error_seconds", Kind::Gauge, &["mirror", "error"], help, errors.collect());
+        self.add("thalweg_mirror_last_error_seconds", MetricKind::Gauge, &["mirror", "error"], help, errors.collect());
     }
 
     fn add_queues(&mut self, engine: &Engine) {
         let now = engine.clock.now();
-        let [mut backlog, mut in_hand, mut oldest, mut accepted, mut dead] = [const { Vec::new() }; 5];
+        let [mut backlog, mut acquired, mut oldest, mut accepted, mut dead] = [const { Vec::new() }; 5];
         let groups = engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE);
         for group in groups.filter_map(|listing| engine.describe_share_group(&listing.group).ok()) {
-            for of_topic in group.partitions.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
-                let Some(first) = of_topic.first() else { continue };
+            for topic_partitions in group.partitions.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
+                let Some(first) = topic_partitions.first() else { continue };
                 let labels = || vec![group.listing.group.clone(), first.partition.topic().to_owned()];
-                let since = of_topic.iter().filter_map(|share| share.oldest).min();
+                let since = topic_partitions.iter().filter_map(|share| share.oldest).min();
                 let age = since.map_or(0, |since| now.saturating_sub(since).max(0));
-                backlog.push((labels(), of_topic.iter().filter_map(|share| share.backlog).sum::<i64>() as f64));
-                in_hand.push((labels(), of_topic.iter().map(|share| share.in_hand).sum::<i64>() as f64));
+                backlog.push((labels(), topic_partitions.iter().filter_map(|share| share.backlog).sum::<i64>() as f64));
+                acquired.push((labels(), topic_partitions.iter().map(|share| share.in_hand).sum::<i64>() as f64));
                 oldest.push((labels(), age as f64 / 1000.0));
-                accepted.push((labels(), of_topic.iter().map(|share| share.accepted).sum::<u64>() as f64));
-                dead.push((labels(), of_topic.iter().map(|share| share.dead_letters).sum::<u64>() as f64));
+                accepted.push((labels(), topic_partitions.iter().map(|share| share.accepted).sum::<u64>() as f64));
+                dead.push((labels(), topic_partitions.iter().map(|share| share.dead_letters).sum::<u64>() as f64));
             }
         }
         for (name, kind, help, samples) in [
-            ("thalweg_queue_backlog", Kind::Gauge, "Jobs that are not yet completed", backlog),
-            ("thalweg_queue_in_hand", Kind::Gauge, "Jobs currently acquired by workers", in_hand),
-            ("thalweg_queue_oldest_seconds", Kind::Gauge, "Age of the oldest job that is not yet completed", oldest),
-            ("thalweg_queue_accepted_total", Kind::Counter, "Jobs that were completed", accepted),
-            ("thalweg_queue_dead_letters_total", Kind::Counter, "Jobs that were dead-lettered", dead),
+            ("thalweg_queue_backlog", MetricKind::Gauge, "Jobs that are not yet completed", backlog),
+            ("thalweg_queue_in_hand", MetricKind::Gauge, "Jobs currently acquired by workers", acquired),
+            (
+                "thalweg_queue_oldest_seconds",
+                MetricKind::Gauge,
+                "Age of the oldest job that is not yet completed",
+                oldest,
+            ),
+            ("thalweg_queue_accepted_total", MetricKind::Counter, "Jobs that were completed", accepted),
+            ("thalweg_queue_dead_letters_total", MetricKind::Counter, "Jobs that were dead-lettered", dead),
         ] {
             self.add(name, kind, &["group", "topic"], help, samples);
         }
@@ -355,15 +374,15 @@ mod tests {
         let broker = Broker::open(dir.path()).unwrap();
         let known: HashSet<_> = collect(broker.engine(), broker.recovery()).iter().map(|metric| metric.name).collect();
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let asked: HashSet<_> =
+        let queried: HashSet<_> =
             words.filter(|word| word.starts_with("kafka_") || word.starts_with("thalweg_")).collect();
-        assert!(10 < asked.len() && asked.is_subset(&known), "{:?}", asked.difference(&known));
+        assert!(10 < queried.len() && queried.is_subset(&known), "{:?}", queried.difference(&known));
     }
 
     #[test]
     fn label_values_are_escaped_for_prometheus() {
         let samples = vec![(vec!["a\"b\\c\nd".to_owned(), "e".to_owned()], 1.5)];
-        let metric = Metric { name: "n", kind: Kind::Gauge, labels: &["x", "y"], help: "h", samples };
+        let metric = Metric { name: "n", kind: MetricKind::Gauge, labels: &["x", "y"], help: "h", samples };
         let text = to_text(&[metric]);
         assert_eq!(text, "# HELP n h\n# TYPE n gauge\nn{x=\"a\\\"b\\\\c\\nd\",y=\"e\"} 1.5\n");
     }

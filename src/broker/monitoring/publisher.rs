@@ -7,14 +7,14 @@ use super::metrics::{Metric, collect, to_text};
 use crate::broker::Engine;
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode};
-use crate::topic::{METRICS, METRICS_BESIDE, RecoveryReport};
+use crate::topic::{METRICS, METRICS_TEMP, RecoveryReport};
 
 /// Collects and exports the broker's metrics on each call to `publish`.
 pub(in crate::broker) struct Publisher {
     pub(in crate::broker) engine: Arc<Engine>,
     pub(in crate::broker) recovery: RecoveryReport,
     /// The disk and the data directory, or `None` if the metrics file is disabled.
-    pub(in crate::broker) file_in: Option<(Arc<dyn Disk>, PathBuf)>,
+    pub(in crate::broker) file_location: Option<(Arc<dyn Disk>, PathBuf)>,
 }
 
 impl Publisher {
@@ -30,16 +30,16 @@ impl Publisher {
     /// Replaces the metrics file with a rename, so that readers never see a partial file. It is not synced, because the
     /// values soon become stale.
     fn write(&self, metrics: &[Metric]) -> io::Result<()> {
-        let Some((disk, dir)) = &self.file_in else { return Ok(()) };
-        let beside = dir.join(METRICS_BESIDE);
-        disk.open(&beside, OpenMode::Create)?.write_at(to_text(metrics).as_bytes(), 0)?;
-        disk.rename(&beside, &dir.join(METRICS))
+        let Some((disk, dir)) = &self.file_location else { return Ok(()) };
+        let temp_path = dir.join(METRICS_TEMP);
+        disk.open(&temp_path, OpenMode::Create)?.write_at(to_text(metrics).as_bytes(), 0)?;
+        disk.rename(&temp_path, &dir.join(METRICS))
     }
 
     /// Removes the metrics file at shutdown, because its values describe only a running broker.
-    pub(in crate::broker) fn end(&self) {
-        if let Some((disk, dir)) = &self.file_in {
-            let _ = disk.remove_file(&dir.join(METRICS_BESIDE)); // left by a failed write
+    pub(in crate::broker) fn remove_files(&self) {
+        if let Some((disk, dir)) = &self.file_location {
+            let _ = disk.remove_file(&dir.join(METRICS_TEMP)); // left by a failed write
             let _ = disk.remove_file(&dir.join(METRICS)); // if this fails, the next open removes it
         }
     }
@@ -47,20 +47,20 @@ impl Publisher {
 
 /// Passes the metrics to the recorder that the application has installed, if any.
 #[cfg(feature = "metrics")]
-fn record(found: &[Metric]) {
-    use super::metrics::Kind;
+fn record(collected: &[Metric]) {
+    use super::metrics::MetricKind;
 
-    for Metric { name, kind, labels, help, samples } in found {
+    for Metric { name, kind, labels, help, samples } in collected {
         match kind {
-            Kind::Gauge => metrics::describe_gauge!(*name, *help),
-            Kind::Counter => metrics::describe_counter!(*name, *help),
+            MetricKind::Gauge => metrics::describe_gauge!(*name, *help),
+            MetricKind::Counter => metrics::describe_counter!(*name, *help),
         }
         for (values, number) in samples {
             let pairs = labels.iter().zip(values);
             let labels: Vec<_> = pairs.map(|(label, value)| metrics::Label::new(*label, value.clone())).collect();
             match kind {
-                Kind::Gauge => metrics::gauge!(*name, labels).set(*number),
-                Kind::Counter => metrics::counter!(*name, labels).absolute(*number as u64),
+                MetricKind::Gauge => metrics::gauge!(*name, labels).set(*number),
+                MetricKind::Counter => metrics::counter!(*name, labels).absolute(*number as u64),
             }
         }
     }

@@ -81,9 +81,9 @@ impl Engine {
             schedule: self.schedule.stats(),
             sync_method: self.topics.sync_method().map(|(method, _)| method),
             syncs: self.topics.sync_stats(),
-            background_panics: self.topics.flusher().committer.panics.count()
+            background_panics: self.topics.flusher().sync_thread.panics.count()
                 + self.timer.panics.count()
-                + self.lingering.panics.count(),
+                + self.linger_timer.panics.count(),
             ..BrokerStats::default()
         };
         for topic in self.topics.all() {
@@ -185,7 +185,7 @@ mod tests {
 
     /// Asserts that the usage counter, the statistics and the segment files agree on the total bytes, and returns that
     /// total.
-    fn assert_counted(broker: &Broker, dir: &Path) -> u64 {
+    fn assert_byte_count_matches_files(broker: &Broker, dir: &Path) -> u64 {
         let mut on_disk = 0;
         for partition in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir())
         {
@@ -202,7 +202,7 @@ mod tests {
     fn byte_count_matches_files_after_every_operation() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
-        let counted = || assert_counted(&broker, dir.path());
+        let counted = || assert_byte_count_matches_files(&broker, dir.path());
         assert_eq!(counted(), 0);
         for topic in ["t", "u"] {
             broker.create_topic(topic, 2, config()).unwrap();
@@ -246,7 +246,7 @@ mod tests {
                 std::fs::remove_file(dir.path().join(".kafka_cleanshutdown")).unwrap();
             }
             let (broker, _) = open(dir.path());
-            assert_eq!(assert_counted(&broker, dir.path()), before);
+            assert_eq!(assert_byte_count_matches_files(&broker, dir.path()), before);
             broker.close().unwrap();
         }
     }
@@ -259,7 +259,7 @@ mod tests {
         let checkpoint = dir.path().join("t-0/thalweg-checkpoint");
         let first_checkpoint = std::fs::read(&checkpoint).unwrap();
         send(&broker, "t", 10);
-        let whole = assert_counted(&broker, dir.path());
+        let whole = assert_byte_count_matches_files(&broker, dir.path());
         broker.close().unwrap();
         // Simulate a power cut that tore the last record. Then remove the checkpoint, so that the log is imported.
         std::fs::remove_file(dir.path().join(".kafka_cleanshutdown")).unwrap();
@@ -268,11 +268,11 @@ mod tests {
             std::fs::OpenOptions::new().write(true).open(dir.path().join("t-0/00000000000000000000.log")).unwrap();
         log.set_len(whole - 1).unwrap();
         let (broker, _) = open(dir.path());
-        assert_eq!(assert_counted(&broker, dir.path()), whole / 10 * 9);
+        assert_eq!(assert_byte_count_matches_files(&broker, dir.path()), whole / 10 * 9);
         broker.close().unwrap();
         std::fs::remove_file(&checkpoint).unwrap();
         let (broker, _) = open(dir.path());
-        assert_eq!(assert_counted(&broker, dir.path()), whole / 10 * 9);
+        assert_eq!(assert_byte_count_matches_files(&broker, dir.path()), whole / 10 * 9);
     }
 
     #[test]

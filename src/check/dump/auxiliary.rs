@@ -22,17 +22,17 @@ pub(super) fn dump_offset_index(bytes: &[u8], base: Offset, out: &mut dyn Write)
     for (position, offset) in offset_entries(bytes, base) {
         writeln!(out, "offset: {offset} position: {position}")?;
     }
-    dump_rest(bytes.len() % 8, out)
+    dump_trailing_bytes(bytes.len() % 8, out)
 }
 
 pub(super) fn dump_time_index(bytes: &[u8], base: Offset, out: &mut dyn Write) -> io::Result<()> {
     for (timestamp, offset) in time_entries(bytes, base) {
         writeln!(out, "timestamp: {timestamp} offset: {offset}")?;
     }
-    dump_rest(bytes.len() % 12, out)
+    dump_trailing_bytes(bytes.len() % 12, out)
 }
 
-fn dump_rest(bytes: usize, out: &mut dyn Write) -> io::Result<()> {
+fn dump_trailing_bytes(bytes: usize, out: &mut dyn Write) -> io::Result<()> {
     if bytes > 0 { writeln!(out, "damage: {bytes} bytes are left behind the last entry") } else { Ok(()) }
 }
 
@@ -62,7 +62,7 @@ pub(super) fn dump_snapshot(bytes: &[u8], out: &mut dyn Write) -> io::Result<()>
             state.coordinator_epoch,
             state.transaction_start.unwrap_or(-1),
             state.last_timestamp,
-            state.seen
+            state.last_append_time
         )?;
         for batch in state.batches() {
             write!(

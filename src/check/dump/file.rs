@@ -7,11 +7,11 @@ use std::path::Path;
 use super::auxiliary::{dump_offset_index, dump_snapshot, dump_text, dump_time_index, dump_txn_index};
 use super::segment::dump_log;
 use crate::check::inspect::classify::{FileKind, classify};
-use crate::check::locked_directory::read_whole;
+use crate::check::locked_directory::read_file;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::SegmentFile;
 use crate::sys::{Disk, OpenMode, RealDisk};
-use crate::topic::{CLEAN_SHUTDOWN, CLOCKS, META_PROPERTIES, PRODUCER_IDS, topic_of_file};
+use crate::topic::{CLEAN_SHUTDOWN, META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, topic_of_file};
 
 /// Options for [`dump`].
 #[derive(Clone, Debug, Default)]
@@ -92,40 +92,40 @@ fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn 
     let is_text =
         matches!(kind, FileKind::Checkpoint | FileKind::Metadata | FileKind::LeaderEpochs | FileKind::TopicCopy)
             || topic_of_file(&name).is_some()
-            || [META_PROPERTIES, PRODUCER_IDS, CLOCKS, CLEAN_SHUTDOWN].contains(&&*name);
+            || [META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, CLEAN_SHUTDOWN].contains(&&*name);
     if matches!(kind, FileKind::Leftover | FileKind::Unknown) && !is_text {
         return Err(Error::illegal_argument(
             "cannot dump this file: its name is not that of a supported log or metadata file",
         )
         .at_file(path));
     }
-    let opened = |error| Error::io("open", path, error);
-    let file = disk.open(path, OpenMode::Read).map_err(opened)?;
-    let whole = || read_whole(disk, path).map_err(|error| Error::io("read", path, error));
+    let open_error = |error| Error::io("open", path, error);
+    let file = disk.open(path, OpenMode::Read).map_err(open_error)?;
+    let read_contents = || read_file(disk, path).map_err(|error| Error::io("read", path, error));
     let mut print = || -> Result<io::Result<()>> {
         if let Err(error) = writeln!(out, "Dumping {}", name.escape_default()) {
             return Ok(Err(error));
         }
         Ok(match kind {
-            _ if is_text => dump_text(&whole()?, out),
+            _ if is_text => dump_text(&read_contents()?, out),
             FileKind::Segment(SegmentFile::Log, base) => dump_log(&*file, base, 0, options, out),
-            FileKind::SideFile(base, file_pos) => dump_log(&*file, base, file_pos, options, out),
-            FileKind::Segment(SegmentFile::OffsetIndex, base) => dump_offset_index(&whole()?, base, out),
-            FileKind::Segment(SegmentFile::TimeIndex, base) => dump_time_index(&whole()?, base, out),
-            FileKind::AbortedTransactions(base) => dump_txn_index(&whole()?, base, out),
-            _ => dump_snapshot(&whole()?, out),
+            FileKind::Quarantined(base, file_pos) => dump_log(&*file, base, file_pos, options, out),
+            FileKind::Segment(SegmentFile::OffsetIndex, base) => dump_offset_index(&read_contents()?, base, out),
+            FileKind::Segment(SegmentFile::TimeIndex, base) => dump_time_index(&read_contents()?, base, out),
+            FileKind::AbortedTransactions(base) => dump_txn_index(&read_contents()?, base, out),
+            _ => dump_snapshot(&read_contents()?, out),
         })
     };
     print()?.map_err(|error| Error::io("write the dump of", path, error))
 }
 
 /// Formats optional bytes on one line: as `null`, as quoted and escaped text, or in hexadecimal.
-pub(super) struct Shown<'a> {
+pub(super) struct DisplayBytes<'a> {
     pub(super) bytes: Option<&'a [u8]>,
     pub(super) hex: bool,
 }
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for DisplayBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.bytes {
             None => f.write_str("null"),

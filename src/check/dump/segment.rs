@@ -3,9 +3,9 @@
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 
-use super::file::{DumpOptions, Shown};
-use crate::record::{Batch, ControlType, EndTransaction, HEADER_LEN, Inflater, Record};
-use crate::segment::{announces_batch, data_end, find_batch_behind};
+use super::file::{DisplayBytes, DumpOptions};
+use crate::record::{Batch, ControlType, Decompressor, EndTransaction, HEADER_LEN, Record};
+use crate::segment::{data_end, find_batch_after, has_nonzero_header};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset, resize_with_zeros};
 
@@ -14,37 +14,48 @@ use crate::types::{FilePos, Offset, resize_with_zeros};
 pub(super) fn dump_log(
     file: &dyn DiskFile,
     base: Offset,
-    ahead: u64,
+    start_pos: u64,
     options: &DumpOptions,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let mut dump =
-        LogDump { file, base, ahead, options, out, expected: base, bytes: Vec::new(), inflater: Inflater::default() };
+    let mut dump = LogDump {
+        file,
+        base,
+        start_pos,
+        options,
+        out,
+        expected_offset: base,
+        bytes: Vec::new(),
+        inflater: Decompressor::default(),
+    };
     let len = match file.len() {
         Ok(len) => FilePos::try_from(len).unwrap_or(FilePos::MAX).min(i32::MAX as FilePos),
-        Err(error) => return dump.damage(0, &format!("could not read: {error}")),
+        Err(error) => return dump.print_corruption(0, &format!("could not read: {error}")),
     };
-    let mut at = 0;
-    while at < len {
-        if !announces_batch(file, at).unwrap_or(true) && data_end(file, at, len).is_ok_and(|end| end == at) {
-            return dump.damage(at, &format!("zeros up to the end of the file, {} bytes", len - at));
+    let mut file_pos = 0;
+    while file_pos < len {
+        if !has_nonzero_header(file, file_pos).unwrap_or(true)
+            && data_end(file, file_pos, len).is_ok_and(|end| end == file_pos)
+        {
+            return dump
+                .print_corruption(file_pos, &format!("zeros up to the end of the file, {} bytes", len - file_pos));
         }
-        let next = match dump.read(at, len) {
-            Ok(Ok(size)) => at.checked_add(size),
-            Ok(Err(why)) => {
-                dump.damage(at, &why)?;
-                match find_batch_behind(file, at..len, base, dump.expected) {
+        let next = match dump.read_batch(file_pos, len) {
+            Ok(Ok(size)) => file_pos.checked_add(size),
+            Ok(Err(reason)) => {
+                dump.print_corruption(file_pos, &reason)?;
+                match find_batch_after(file, file_pos..len, base, dump.expected_offset) {
                     Ok(found) => found,
-                    Err(error) => return dump.damage(at, &format!("could not read on: {error}")),
+                    Err(error) => return dump.print_corruption(file_pos, &format!("could not read on: {error}")),
                 }
             }
-            Err(error) => return dump.damage(at, &format!("could not read: {error}")),
+            Err(error) => return dump.print_corruption(file_pos, &format!("could not read: {error}")),
         };
         let Some(next) = next else { break };
         if !dump.bytes.is_empty() {
-            dump.batch(at)?;
+            dump.print_batch(file_pos)?;
         }
-        at = next;
+        file_pos = next;
     }
     Ok(())
 }
@@ -52,60 +63,64 @@ pub(super) fn dump_log(
 struct LogDump<'a> {
     file: &'a dyn DiskFile,
     base: Offset,
-    ahead: u64,
+    start_pos: u64,
     options: &'a DumpOptions,
     out: &'a mut dyn Write,
     /// The offset after the last printed batch.
-    expected: Offset,
+    expected_offset: Offset,
     /// The bytes of the current batch, or empty if no valid batch was read.
     bytes: Vec<u8>,
     /// Reusable buffer for decompressing records.
-    inflater: Inflater,
+    inflater: Decompressor,
 }
 
 impl LogDump<'_> {
     /// Reads the batch at `file_pos`. Returns its size, or the reason why no valid batch starts there.
-    fn read(&mut self, at: FilePos, len: FilePos) -> io::Result<Result<FilePos, String>> {
-        let left = (len - at) as usize;
-        self.fill(at, left.min(HEADER_LEN))?;
+    fn read_batch(&mut self, file_pos: FilePos, len: FilePos) -> io::Result<Result<FilePos, String>> {
+        let remaining = (len - file_pos) as usize;
+        self.fill_buffer(file_pos, remaining.min(HEADER_LEN))?;
         let announced =
             self.bytes.get(8..12).and_then(|bytes| bytes.first_chunk()).map_or(0, |size| i32::from_be_bytes(*size));
         let size = usize::try_from(announced).unwrap_or(0).saturating_add(12);
-        if self.bytes.len() < size && size <= left {
-            self.fill(at, size)?;
+        if self.bytes.len() < size && size <= remaining {
+            self.fill_buffer(file_pos, size)?;
         }
-        let whole = match Batch::first(&self.bytes) {
-            Ok(Some(batch)) => Ok(batch.size() as FilePos),
-            Ok(None) => Err(format!("the file ends within a batch, {left} bytes behind its beginning")),
+        let result = match Batch::first(&self.bytes) {
+            Ok(Some(print_batch)) => Ok(print_batch.size() as FilePos),
+            Ok(None) => Err(format!("the file ends within a batch, {remaining} bytes behind its beginning")),
             Err(malformed) => Err(malformed.to_string()),
         };
-        if whole.is_err() {
+        if result.is_err() {
             self.bytes.clear();
         }
-        Ok(whole)
+        Ok(result)
     }
 
-    fn fill(&mut self, at: FilePos, len: usize) -> io::Result<()> {
+    fn fill_buffer(&mut self, file_pos: FilePos, len: usize) -> io::Result<()> {
         resize_with_zeros(&mut self.bytes, len);
-        let read = self.file.read_at(&mut self.bytes, u64::from(at))?;
-        self.bytes.truncate(read);
+        let read_batch = self.file.read_at(&mut self.bytes, u64::from(file_pos))?;
+        self.bytes.truncate(read_batch);
         Ok(())
     }
 
-    fn damage(&mut self, at: FilePos, why: &str) -> io::Result<()> {
-        writeln!(self.out, "damage at position: {} {why}", self.ahead.saturating_add(u64::from(at)))
+    fn print_corruption(&mut self, file_pos: FilePos, reason: &str) -> io::Result<()> {
+        writeln!(self.out, "damage at position: {} {reason}", self.start_pos.saturating_add(u64::from(file_pos)))
     }
 
-    fn batch(&mut self, at: FilePos) -> io::Result<()> {
-        let Ok(Some(batch)) = Batch::first(&self.bytes) else { return Ok(()) };
-        let is_valid = batch.verify_crc().is_ok();
-        let follows = self.expected <= batch.base_offset();
-        self.expected = batch.next_offset().max(self.base);
-        write_batch(&batch, self.ahead.saturating_add(u64::from(at)), is_valid, self.out)?;
+    fn print_batch(&mut self, file_pos: FilePos) -> io::Result<()> {
+        let Ok(Some(print_batch)) = Batch::first(&self.bytes) else { return Ok(()) };
+        let is_valid = print_batch.verify_crc().is_ok();
+        let follows = self.expected_offset <= print_batch.base_offset();
+        self.expected_offset = print_batch.next_offset().max(self.base);
+        write_batch(&print_batch, self.start_pos.saturating_add(u64::from(file_pos)), is_valid, self.out)?;
         if !follows {
             writeln!(self.out, "| the base offset is not behind the batch before")?;
         }
-        if self.options.records { write_records(&batch, &mut self.inflater, self.options, self.out) } else { Ok(()) }
+        if self.options.records {
+            write_records(&print_batch, &mut self.inflater, self.options, self.out)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -143,7 +158,7 @@ fn write_batch(batch: &Batch<'_>, position: u64, is_valid: bool, out: &mut dyn W
 /// Prints one line per record, or a single line with the reason if any record is malformed.
 fn write_records(
     batch: &Batch<'_>,
-    inflater: &mut Inflater,
+    inflater: &mut Decompressor,
     options: &DumpOptions,
     out: &mut dyn Write,
 ) -> io::Result<()> {
@@ -169,19 +184,19 @@ fn write_record(batch: &Batch<'_>, record: &Record<'_>, options: &DumpOptions, o
         len(key),
         len(value)
     )?;
-    let shown = |bytes| Shown { bytes, hex: options.hex };
+    let display = |bytes| DisplayBytes { bytes, hex: options.hex };
     if record.headers().next().is_some() {
         out.write_all(b" headers: [")?;
-        for (at, header) in record.headers().enumerate() {
-            let comma = if at > 0 { "," } else { "" };
-            write!(out, "{comma}{}={}", header.key_bytes().escape_ascii(), shown(header.value()))?;
+        for (index, header) in record.headers().enumerate() {
+            let comma = if index > 0 { "," } else { "" };
+            write!(out, "{comma}{}={}", header.key_bytes().escape_ascii(), display(header.value()))?;
         }
         out.write_all(b"]")?;
     }
     if batch.is_control() {
         return write_marker(key.unwrap_or_default(), value.unwrap_or_default(), out);
     }
-    writeln!(out, " key: {} payload: {}", shown(key), shown(value))
+    writeln!(out, " key: {} payload: {}", display(key), display(value))
 }
 
 fn write_marker(key: &[u8], value: &[u8], out: &mut dyn Write) -> io::Result<()> {

@@ -2,7 +2,7 @@
 
 use crate::log::{CHECKPOINT_COPY, CHECKPOINT_FILE, CORRUPT, snapshot_offset};
 use crate::segment::SegmentFile;
-use crate::sys::{DiskEntry, INHERITED_BESIDE, SEGMENT_BESIDE};
+use crate::sys::{DiskEntry, SEGMENT_TEMPORARY, UNVERIFIED_TEMPORARY};
 use crate::topic::{LEADER_EPOCHS, PARTITION_METADATA, TEMPORARY, TOPIC_COPY};
 use crate::types::Offset;
 
@@ -25,7 +25,7 @@ pub(in crate::check) enum FileKind {
     LeaderEpochs,
     /// A `.corrupt` file with bytes that recovery or repair removed from the log. The fields are the base offset of the
     /// segment and the byte position that the data had in it.
-    SideFile(Offset, u64),
+    Quarantined(Offset, u64),
     /// A temporary file left by an interrupted write, replacement or deletion.
     Leftover,
     /// A file with an unrecognized name.
@@ -43,38 +43,38 @@ pub(in crate::check) fn classify(name: &str) -> FileKind {
         TOPIC_COPY => return FileKind::TopicCopy,
         PARTITION_METADATA => return FileKind::Metadata,
         LEADER_EPOCHS => return FileKind::LeaderEpochs,
-        TEMPORARY | SEGMENT_BESIDE | INHERITED_BESIDE => return FileKind::Leftover,
+        TEMPORARY | SEGMENT_TEMPORARY | UNVERIFIED_TEMPORARY => return FileKind::Leftover,
         _ => {}
     }
-    if let Some(base) = name.strip_suffix(".txnindex").and_then(stem) {
+    if let Some(base) = name.strip_suffix(".txnindex").and_then(parse_offset_stem) {
         return FileKind::AbortedTransactions(base);
     }
     if snapshot_offset(name).is_some() {
         return FileKind::ProducerSnapshot;
     }
-    if let Some((base, file_pos)) = side_file(name) {
-        return FileKind::SideFile(base, file_pos);
+    if let Some((base, file_pos)) = parse_quarantine_name(name) {
+        return FileKind::Quarantined(base, file_pos);
     }
     let is_leftover = [".cleaned", ".swap", ".deleted", ".tmp"].iter().any(|ending| name.ends_with(ending));
     if is_leftover { FileKind::Leftover } else { FileKind::Unknown }
 }
 
 /// Returns whether the file belongs to an interrupted segment replacement or deletion, which the next open resolves.
-pub(in crate::check) fn is_of_replacement(name: &str) -> bool {
-    let former = [".cleaned", ".swap", ".deleted"].iter().find_map(|ending| name.strip_suffix(ending));
-    former.is_some_and(|former| {
-        let kind = classify(former);
+pub(in crate::check) fn is_replacement_file(name: &str) -> bool {
+    let original_name = [".cleaned", ".swap", ".deleted"].iter().find_map(|ending| name.strip_suffix(ending));
+    original_name.is_some_and(|original_name| {
+        let kind = classify(original_name);
         matches!(kind, FileKind::Segment(..) | FileKind::AbortedTransactions(_) | FileKind::ProducerSnapshot)
     })
 }
 
 /// Returns whether the next open will complete a segment replacement. A `.swap` file does not count if its base offset
 /// is at or above that of an unfinished `.cleaned` file, because both are rolled back.
-pub(in crate::check) fn is_replacing(entries: &[DiskEntry]) -> bool {
+pub(in crate::check) fn has_pending_swap(entries: &[DiskEntry]) -> bool {
     let bases = |ending: &'static str| {
-        let files = entries.iter().map(|entry| &*entry.name).filter(|name| is_of_replacement(name));
+        let files = entries.iter().map(|entry| &*entry.name).filter(|name| is_replacement_file(name));
         let files = files.filter(move |name| name.ends_with(ending));
-        files.filter_map(|name| name.split('.').next().and_then(stem))
+        files.filter_map(|name| name.split('.').next().and_then(parse_offset_stem))
     };
     let uncommitted_from = bases(".cleaned").min().unwrap_or(Offset::MAX);
     bases(".swap").any(|base| base < uncommitted_from)
@@ -96,13 +96,13 @@ pub(in crate::check) fn segments(entries: &[DiskEntry]) -> (Vec<(Offset, u64)>, 
 }
 
 /// Parses a file stem that is a 20-digit offset.
-fn stem(text: &str) -> Option<Offset> {
+fn parse_offset_stem(text: &str) -> Option<Offset> {
     SegmentFile::Log.base_of(&format!("{text}.log"))
 }
 
 /// Parses the base offset and byte position from `<base>.log.<position>.corrupt` or `<base>.log.corrupt`. Both names
 /// may have a numeric suffix.
-fn side_file(name: &str) -> Option<(Offset, u64)> {
+fn parse_quarantine_name(name: &str) -> Option<(Offset, u64)> {
     let (front, number) = name.split_once(CORRUPT)?;
     let is_number = number.strip_prefix('.').is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
     if !number.is_empty() && !is_number {
@@ -126,9 +126,9 @@ mod tests {
             ("00000000000000000007.timeindex", FileKind::Segment(SegmentFile::TimeIndex, 7)),
             ("00000000000000000007.txnindex", FileKind::AbortedTransactions(7)),
             ("00000000000000000009.snapshot", FileKind::ProducerSnapshot),
-            ("00000000000000000007.log.61.corrupt", FileKind::SideFile(7, 61)),
-            ("00000000000000000007.log.corrupt", FileKind::SideFile(7, 0)),
-            ("00000000000000000007.log.61.corrupt.2", FileKind::SideFile(7, 61)),
+            ("00000000000000000007.log.61.corrupt", FileKind::Quarantined(7, 61)),
+            ("00000000000000000007.log.corrupt", FileKind::Quarantined(7, 0)),
+            ("00000000000000000007.log.61.corrupt.2", FileKind::Quarantined(7, 61)),
             ("00000000000000000007.log.swap", FileKind::Leftover),
             ("thalweg.tmp", FileKind::Leftover),
             ("7.log", FileKind::Unknown),
@@ -149,7 +149,7 @@ mod tests {
             ("7.log.swap", false),
             ("notes.deleted", false),
         ] {
-            assert_eq!(is_of_replacement(name), expected, "{name}");
+            assert_eq!(is_replacement_file(name), expected, "{name}");
         }
     }
 }

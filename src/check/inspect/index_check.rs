@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::check::finding::{Finding, Severity};
-use crate::check::locked_directory::read_whole;
+use crate::check::locked_directory::read_file;
 use crate::record::Batch;
 use crate::segment::{SegmentFile, segment_path};
 use crate::sys::Disk;
@@ -17,48 +17,50 @@ use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 #[derive(Debug)]
 pub(in crate::check) struct IndexCheck {
     base: Offset,
-    offsets: Entries,
-    times: Entries,
+    offsets: IndexFileCheck,
+    times: IndexFileCheck,
     /// The largest batch timestamp seen so far.
-    largest: Timestamp,
+    max_timestamp: Timestamp,
 }
 
 /// An index entry. `key` is a file position or a timestamp, and `relative_offset` is relative to the segment's base
 /// offset.
 #[derive(Clone, Copy, Debug)]
-struct Entry {
+struct RawIndexEntry {
     key: i64,
-    relative: i64,
+    relative_offset: i64,
 }
 
 impl IndexCheck {
     /// Reads the index files of the segment with base offset `base`, whose `.log` file has `log_len` bytes.
     pub(in crate::check) fn load(disk: &dyn Disk, dir: &Path, base: Offset, log_len: FilePos) -> Self {
-        let offsets = Entries::load(disk, segment_path(dir, base, SegmentFile::OffsetIndex), |bytes| {
-            let (entries, torn) = read_offset_index(bytes);
-            let fits = |last: Option<&Entry>, entry: &Entry| {
-                let follows = last.is_none_or(|last| last.key < entry.key && last.relative < entry.relative);
-                follows && 0 <= entry.relative && (0..i64::from(log_len)).contains(&entry.key)
+        let offsets = IndexFileCheck::load(disk, segment_path(dir, base, SegmentFile::OffsetIndex), |bytes| {
+            let (entries, trailing_bytes) = read_offset_index(bytes);
+            let is_valid = |last: Option<&RawIndexEntry>, entry: &RawIndexEntry| {
+                let follows =
+                    last.is_none_or(|last| last.key < entry.key && last.relative_offset < entry.relative_offset);
+                follows && 0 <= entry.relative_offset && (0..i64::from(log_len)).contains(&entry.key)
             };
-            (entries, torn, fits)
+            (entries, trailing_bytes, is_valid)
         });
-        let times = Entries::load(disk, segment_path(dir, base, SegmentFile::TimeIndex), |bytes| {
-            let (entries, torn) = read_time_index(bytes);
-            let fits = |last: Option<&Entry>, entry: &Entry| {
-                let follows = last.is_none_or(|last| last.key < entry.key && last.relative <= entry.relative);
-                follows && 0 <= entry.relative
+        let times = IndexFileCheck::load(disk, segment_path(dir, base, SegmentFile::TimeIndex), |bytes| {
+            let (entries, trailing_bytes) = read_time_index(bytes);
+            let is_valid = |last: Option<&RawIndexEntry>, entry: &RawIndexEntry| {
+                let follows =
+                    last.is_none_or(|last| last.key < entry.key && last.relative_offset <= entry.relative_offset);
+                follows && 0 <= entry.relative_offset
             };
-            (entries, torn, fits)
+            (entries, trailing_bytes, is_valid)
         });
-        IndexCheck { base, offsets, times, largest: NO_TIMESTAMP }
+        IndexCheck { base, offsets, times, max_timestamp: NO_TIMESTAMP }
     }
 
     /// Checks the index entries that refer to the next batch of the segment, which starts at `file_pos`.
-    pub(in crate::check) fn note(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
+    pub(in crate::check) fn on_batch(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
         let (file_pos, last) = (i64::from(file_pos), batch.last_offset());
         while let Some(entry) = self.offsets.peek().filter(|entry| entry.key <= file_pos) {
-            let offset = self.base.saturating_add(entry.relative);
-            self.offsets.judge(match (entry.key == file_pos, offset == last) {
+            let offset = self.base.saturating_add(entry.relative_offset);
+            self.offsets.record_result(match (entry.key == file_pos, offset == last) {
                 (true, true) => Ok(()),
                 (true, false) => {
                     Err(format!("offset {offset} at byte {file_pos}, but the batch there ends with offset {last}"))
@@ -66,12 +68,14 @@ impl IndexCheck {
                 (false, _) => Err(format!("offset {offset} at byte {}, but no batch starts there", entry.key)),
             });
         }
-        let is_larger = batch.max_timestamp() > self.largest;
-        while let Some(entry) = self.times.peek().filter(|entry| self.base.saturating_add(entry.relative) <= last) {
-            let offset = self.base.saturating_add(entry.relative);
-            let carries = is_larger && entry.key == batch.max_timestamp() && batch.base_offset() <= offset;
-            self.times.within += usize::from(carries && offset != last);
-            self.times.judge(if carries {
+        let is_larger = batch.max_timestamp() > self.max_timestamp;
+        while let Some(entry) =
+            self.times.peek().filter(|entry| self.base.saturating_add(entry.relative_offset) <= last)
+        {
+            let offset = self.base.saturating_add(entry.relative_offset);
+            let matches_batch = is_larger && entry.key == batch.max_timestamp() && batch.base_offset() <= offset;
+            self.times.mid_batch_entries += usize::from(matches_batch && offset != last);
+            self.times.record_result(if matches_batch {
                 Ok(())
             } else {
                 Err(format!(
@@ -80,26 +84,26 @@ impl IndexCheck {
                 ))
             });
         }
-        self.largest = self.largest.max(batch.max_timestamp());
+        self.max_timestamp = self.max_timestamp.max(batch.max_timestamp());
     }
 
     /// Returns the findings for both indexes. `saw_all_batches` is false if the scan stopped at corrupt data.
     /// `is_sealed` means that the segment is no longer written, so its indexes should exist and be complete.
-    pub(in crate::check) fn finish(mut self, whole: bool, complete: bool) -> Vec<Finding> {
+    pub(in crate::check) fn finish(mut self, saw_all_batches: bool, is_sealed: bool) -> Vec<Finding> {
         let mut findings = Vec::new();
-        if whole && complete && self.times.is_sound() {
+        if saw_all_batches && is_sealed && self.times.is_intact() {
             let last = self.times.entries.last().map_or(NO_TIMESTAMP, |entry| entry.key);
-            if last != self.largest {
+            if last != self.max_timestamp {
                 let what = format!(
                     "the last entry has timestamp {last}, but the segment's largest timestamp is {}; the index will \
                  be rebuilt",
-                    self.largest
+                    self.max_timestamp
                 );
                 findings.push(Finding::new(Severity::Warning, &self.times.path, what));
             }
         }
         for entries in [&mut self.offsets, &mut self.times] {
-            entries.finish(whole, complete, &mut findings);
+            entries.finish(saw_all_batches, is_sealed, &mut findings);
         }
         findings
     }
@@ -108,44 +112,44 @@ impl IndexCheck {
 /// The entries of one index file and the progress of their validation. The first `checked` entries have been compared
 /// with the log.
 #[derive(Debug)]
-struct Entries {
+struct IndexFileCheck {
     path: PathBuf,
     entry_len: u64,
-    entries: Vec<Entry>,
-    judged: usize,
-    wrong: usize,
+    entries: Vec<RawIndexEntry>,
+    checked: usize,
+    mismatches: usize,
     /// The byte position of the first mismatching entry, and a description of the mismatch.
-    first_wrong: Option<(u64, String)>,
+    first_mismatch: Option<(u64, String)>,
     /// Number of entries whose offset is in the correct batch, but is not its last offset.
-    within: usize,
+    mid_batch_entries: usize,
     /// The severity, byte position and description of the problem that stopped the parsing of the file.
-    broken: Option<(Severity, Option<u64>, String)>,
+    parse_error: Option<(Severity, Option<u64>, String)>,
     is_missing: bool,
 }
 
-impl Entries {
-    fn load<F>(disk: &dyn Disk, path: PathBuf, read: impl FnOnce(&[u8]) -> (Vec<Entry>, u64, F)) -> Self
+impl IndexFileCheck {
+    fn load<F>(disk: &dyn Disk, path: PathBuf, read: impl FnOnce(&[u8]) -> (Vec<RawIndexEntry>, u64, F)) -> Self
     where
-        F: Fn(Option<&Entry>, &Entry) -> bool,
+        F: Fn(Option<&RawIndexEntry>, &RawIndexEntry) -> bool,
     {
         let entry_len = if path.extension().is_some_and(|extension| extension == "index") { 8 } else { 12 };
-        let mut loaded = Entries {
+        let mut loaded = IndexFileCheck {
             path,
             entry_len,
             entries: Vec::new(),
-            judged: 0,
-            wrong: 0,
-            first_wrong: None,
-            within: 0,
-            broken: None,
+            checked: 0,
+            mismatches: 0,
+            first_mismatch: None,
+            mid_batch_entries: 0,
+            parse_error: None,
             is_missing: false,
         };
-        match read_whole(disk, &loaded.path) {
+        match read_file(disk, &loaded.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => loaded.is_missing = true,
-            Err(error) => loaded.broken = Some((Severity::Error, None, format!("could not read: {error}"))),
+            Err(error) => loaded.parse_error = Some((Severity::Error, None, format!("could not read: {error}"))),
             Ok(bytes) => {
-                let (entries, torn, fits) = read(&bytes);
-                loaded.take(entries, torn, fits);
+                let (entries, trailing_bytes, is_valid) = read(&bytes);
+                loaded.store_valid_prefix(entries, trailing_bytes, is_valid);
             }
         }
         loaded
@@ -153,61 +157,66 @@ impl Entries {
 
     /// Stores the entries up to the first one that `is_valid` rejects. `trailing_bytes` is the size of an incomplete
     /// last entry.
-    fn take(&mut self, entries: Vec<Entry>, torn: u64, fits: impl Fn(Option<&Entry>, &Entry) -> bool) {
+    fn store_valid_prefix(
+        &mut self,
+        entries: Vec<RawIndexEntry>,
+        trailing_bytes: u64,
+        is_valid: impl Fn(Option<&RawIndexEntry>, &RawIndexEntry) -> bool,
+    ) {
         let count = entries.len();
         for entry in entries {
-            if !fits(self.entries.last(), &entry) {
+            if !is_valid(self.entries.last(), &entry) {
                 let what = "the entry is out of order or points outside the log; the index will be rebuilt";
                 let file_pos = self.entries.len() as u64 * self.entry_len;
-                self.broken = Some((Severity::Warning, Some(file_pos), what.to_owned()));
+                self.parse_error = Some((Severity::Warning, Some(file_pos), what.to_owned()));
                 return;
             }
             self.entries.push(entry);
         }
-        if torn > 0 {
-            let what = format!("{torn} trailing bytes after the last entry; the index will be rebuilt");
-            self.broken = Some((Severity::Warning, Some(count as u64 * self.entry_len), what));
+        if trailing_bytes > 0 {
+            let what = format!("{trailing_bytes} trailing bytes after the last entry; the index will be rebuilt");
+            self.parse_error = Some((Severity::Warning, Some(count as u64 * self.entry_len), what));
         }
     }
 
-    fn peek(&self) -> Option<Entry> {
-        self.entries.get(self.judged).copied()
+    fn peek(&self) -> Option<RawIndexEntry> {
+        self.entries.get(self.checked).copied()
     }
 
-    fn judge(&mut self, judgement: Result<(), String>) {
-        if let Err(what) = judgement {
-            self.wrong += 1;
-            let file_pos = self.judged as u64 * self.entry_len;
-            self.first_wrong.get_or_insert((file_pos, what));
+    fn record_result(&mut self, result: Result<(), String>) {
+        if let Err(what) = result {
+            self.mismatches += 1;
+            let file_pos = self.checked as u64 * self.entry_len;
+            self.first_mismatch.get_or_insert((file_pos, what));
         }
-        self.judged += 1;
+        self.checked += 1;
     }
 
-    fn is_sound(&self) -> bool {
-        !self.is_missing && self.broken.is_none() && self.wrong == 0
+    fn is_intact(&self) -> bool {
+        !self.is_missing && self.parse_error.is_none() && self.mismatches == 0
     }
 
-    fn finish(&mut self, whole: bool, complete: bool, findings: &mut Vec<Finding>) {
-        while let Some(entry) = self.peek().filter(|_| whole) {
-            self.judge(Err(format!("{}, which matches no batch in the log", entry.key)));
+    fn finish(&mut self, saw_all_batches: bool, is_sealed: bool, findings: &mut Vec<Finding>) {
+        while let Some(entry) = self.peek().filter(|_| saw_all_batches) {
+            self.record_result(Err(format!("{}, which matches no batch in the log", entry.key)));
         }
         let mut push = |severity, file_pos, what: String| {
-            findings.push(Finding::new(severity, &self.path, what).at(file_pos, None));
+            findings.push(Finding::new(severity, &self.path, what).with_location(file_pos, None));
         };
-        if self.is_missing && complete {
+        if self.is_missing && is_sealed {
             push(Severity::Note, None, "the index is missing; it will be rebuilt on demand".to_owned());
         }
-        if let Some((severity, file_pos, what)) = self.broken.take() {
+        if let Some((severity, file_pos, what)) = self.parse_error.take() {
             push(severity, file_pos, what);
         }
-        if let Some((file_pos, what)) = self.first_wrong.take() {
-            let what = format!("{} entries do not match the log; the first one has {what}", self.wrong);
+        if let Some((file_pos, what)) = self.first_mismatch.take() {
+            let what = format!("{} entries do not match the log; the first one has {what}", self.mismatches);
             push(Severity::Error, Some(file_pos), what);
         }
-        if self.within > 0 {
+        if self.mid_batch_entries > 0 {
             let what = format!(
                 "{} entries have an offset in the middle of their batch, as older versions of Kafka write them",
-                self.within
+                self.mid_batch_entries
             );
             push(Severity::Note, None, what);
         }
@@ -215,32 +224,33 @@ impl Entries {
 }
 
 /// Parses an offset index. Returns its entries and the number of trailing bytes.
-fn read_offset_index(bytes: &[u8]) -> (Vec<Entry>, u64) {
-    let (entries, torn) = bytes.as_chunks::<8>();
-    let entry = |[a, b, c, d, e, f, g, h]: &[u8; 8]| Entry {
+fn read_offset_index(bytes: &[u8]) -> (Vec<RawIndexEntry>, u64) {
+    let (entries, trailing_bytes) = bytes.as_chunks::<8>();
+    let entry = |[a, b, c, d, e, f, g, h]: &[u8; 8]| RawIndexEntry {
         key: i64::from(i32::from_be_bytes([*e, *f, *g, *h])),
-        relative: i64::from(i32::from_be_bytes([*a, *b, *c, *d])),
+        relative_offset: i64::from(i32::from_be_bytes([*a, *b, *c, *d])),
     };
-    (entries.iter().map(entry).collect(), torn.len() as u64)
+    (entries.iter().map(entry).collect(), trailing_bytes.len() as u64)
 }
 
 /// Parses a time index. Returns its entries and the number of trailing bytes.
-fn read_time_index(bytes: &[u8]) -> (Vec<Entry>, u64) {
-    let (entries, torn) = bytes.as_chunks::<12>();
+fn read_time_index(bytes: &[u8]) -> (Vec<RawIndexEntry>, u64) {
+    let (entries, trailing_bytes) = bytes.as_chunks::<12>();
     let entry = |entry: &[u8; 12]| {
         let key = entry.first_chunk().map_or(0, |key| i64::from_be_bytes(*key));
-        let relative = entry.last_chunk().map_or(0, |relative| i64::from(i32::from_be_bytes(*relative)));
-        Entry { key, relative }
+        let relative_offset =
+            entry.last_chunk().map_or(0, |relative_offset| i64::from(i32::from_be_bytes(*relative_offset)));
+        RawIndexEntry { key, relative_offset }
     };
-    (entries.iter().map(entry).collect(), torn.len() as u64)
+    (entries.iter().map(entry).collect(), trailing_bytes.len() as u64)
 }
 
 /// Returns the file position and absolute offset of each entry in an offset index.
 pub(in crate::check) fn offset_entries(bytes: &[u8], base: Offset) -> impl Iterator<Item = (i64, Offset)> {
-    read_offset_index(bytes).0.into_iter().map(move |entry| (entry.key, base.saturating_add(entry.relative)))
+    read_offset_index(bytes).0.into_iter().map(move |entry| (entry.key, base.saturating_add(entry.relative_offset)))
 }
 
 /// Returns the timestamp and absolute offset of each entry in a time index.
 pub(in crate::check) fn time_entries(bytes: &[u8], base: Offset) -> impl Iterator<Item = (Timestamp, Offset)> {
-    read_time_index(bytes).0.into_iter().map(move |entry| (entry.key, base.saturating_add(entry.relative)))
+    read_time_index(bytes).0.into_iter().map(move |entry| (entry.key, base.saturating_add(entry.relative_offset)))
 }

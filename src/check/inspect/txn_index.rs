@@ -22,22 +22,22 @@ pub(in crate::check) fn parse_txn_index(
     bytes: &[u8],
     base: Offset,
 ) -> (Vec<AbortedTransaction>, Option<(u64, String)>) {
-    let (chunks, behind) = bytes.as_chunks::<ENTRY_LEN>();
+    let (chunks, remainder) = bytes.as_chunks::<ENTRY_LEN>();
     let mut entries: Vec<AbortedTransaction> = Vec::new();
-    for (at, chunk) in chunks.iter().enumerate() {
-        let file_pos = (at * ENTRY_LEN) as u64;
+    for (index, chunk) in chunks.iter().enumerate() {
+        let file_pos = (index * ENTRY_LEN) as u64;
         let Some(entry) = parse_entry(chunk) else { break };
         if entry.version != 0 {
             return (entries, Some((file_pos, format!("version {} is not known here", entry.version))));
         }
         if entry.last_offset < base || entries.last().is_some_and(|last| entry.last_offset <= last.last_offset) {
-            let what = format!("the marker at offset {} is out of order or below the segment", entry.last_offset);
-            return (entries, Some((file_pos, what)));
+            let reason = format!("the marker at offset {} is out of order or below the segment", entry.last_offset);
+            return (entries, Some((file_pos, reason)));
         }
         entries.push(entry);
     }
-    let torn =
-        (!behind.is_empty()).then(|| ((bytes.len() - behind.len()) as u64, "an entry without its end".to_owned()));
+    let torn = (!remainder.is_empty())
+        .then(|| ((bytes.len() - remainder.len()) as u64, "an entry without its end".to_owned()));
     (entries, torn)
 }
 

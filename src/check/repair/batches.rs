@@ -4,16 +4,16 @@ use std::fmt::Write;
 use std::io;
 use std::path::PathBuf;
 
-use super::directory::{LostRecords, Repairing};
+use super::directory::{LostRecords, RepairContext};
 use super::log_dir::LogDir;
 use super::lost_markers::restore_markers;
-use super::salvage::Salvage;
-use super::segment::{Hole, SegmentRepair};
+use super::salvage::SegmentSalvage;
+use super::segment::{SegmentHole, SegmentRepair};
 use crate::check::inspect::index_check::offset_entries;
-use crate::check::locked_directory::read_whole;
+use crate::check::locked_directory::read_file;
 use crate::error::{Error, Result};
-use crate::log::{Checkpoint, Judge};
-use crate::segment::{End, SegmentFile, data_end, segment_path};
+use crate::log::{Checkpoint, DamageClassifier};
+use crate::segment::{SegmentEnd, SegmentFile, data_end, segment_path};
 use crate::sys::OpenMode;
 use crate::types::{FilePos, Offset, TopicPartition};
 
@@ -41,20 +41,21 @@ impl<'a> BatchRepair<'a> {
     ///
     /// Records that are missing instead of corrupt are only written off if `accepts_loss` is set, because the user may
     /// still restore their file.
-    pub(super) fn plan(&mut self, at: usize, accepts_loss: bool) -> io::Result<Option<End>> {
-        let Some((base, len)) = self.segments.get(at).copied() else { return Ok(None) };
-        let (len, judge) = (FilePos::try_from(len).map_err(io::Error::other)?, Judge(self.checkpoint));
+    pub(super) fn plan(&mut self, index: usize, accepts_loss: bool) -> io::Result<Option<SegmentEnd>> {
+        let Some((base, len)) = self.segments.get(index).copied() else { return Ok(None) };
+        let (len, judge) = (FilePos::try_from(len).map_err(io::Error::other)?, DamageClassifier(self.checkpoint));
         let file = self.log.disk.open(&self.path(base), OpenMode::Read)?;
         let data_end = data_end(&*file, 0, len)?;
         let unchanged = self.checkpoint.filter(|checkpoint| {
             base < checkpoint.active_base || (base == checkpoint.active_base && data_end <= checkpoint.active_size)
         });
-        let limit = self.segments.get(at + 1).map(|(next, _)| *next).or(unchanged.map(|checkpoint| checkpoint.log_end));
+        let limit =
+            self.segments.get(index + 1).map(|(next, _)| *next).or(unchanged.map(|checkpoint| checkpoint.log_end));
         let index =
-            read_whole(self.log.disk, &segment_path(self.log.dir, base, SegmentFile::OffsetIndex)).unwrap_or_default();
+            read_file(self.log.disk, &segment_path(self.log.dir, base, SegmentFile::OffsetIndex)).unwrap_or_default();
         let index = offset_entries(&index, base).filter_map(|(at, offset)| Some((FilePos::try_from(at).ok()?, offset)));
         let salvage =
-            Salvage { file: &*file, base, len, gaps_below: judge.gaps_below(), limit, index: index.collect() };
+            SegmentSalvage { file: &*file, base, len, gaps_below: judge.gaps_below(), limit, index: index.collect() };
         let planned = SegmentRepair::plan(&salvage, judge)?;
         let planned = planned.filter(|planned| accepts_loss || planned.holes.iter().all(|hole| !hole.bytes.is_empty()));
         let end = planned.as_ref().map(|planned| planned.end);
@@ -63,39 +64,39 @@ impl<'a> BatchRepair<'a> {
     }
 
     /// Reports the planned rewrites and, unless this is a dry run, performs them. Returns false if they are not safe.
-    pub(super) fn carry_out(&mut self, repairing: &mut Repairing<'_>) -> Result<bool> {
+    pub(super) fn execute(&mut self, context: &mut RepairContext<'_>) -> Result<bool> {
         if self.planned.is_empty() {
             return Ok(true);
         }
         let restored = restore_markers(self.log, self.segments, &mut self.planned);
-        let refused = |what, path: &_, error| Error::io(what, path, error).in_partition(self.name);
-        if let Some(offset) = restored.map_err(|error| refused("read the transactions of", self.log.dir, error))? {
+        let io_error = |what, path: &_, error| Error::io(what, path, error).in_partition(self.name);
+        if let Some(offset) = restored.map_err(|error| io_error("read the transactions of", self.log.dir, error))? {
             let what = format!(
                 "a transaction marker at offset {offset} is lost, and it could belong to several transactions; \
                  restore the segment from a backup, or use the option to cut at damage"
             );
-            repairing.leave(Some(self.name), self.log.dir, what);
+            context.record_unrepaired(Some(self.name), self.log.dir, what);
             return Ok(false);
         }
         for repair in &self.planned {
             let (path, mut executes) = (self.path(repair.base), false);
             for hole in &repair.holes {
-                let lost = self.lost_in(hole);
-                executes = repairing.step(Some(self.name), &path, self.describe(hole, lost.as_ref()))?;
-                repairing.lose(lost);
+                let lost = self.lost_records(hole);
+                executes = context.begin_step(Some(self.name), &path, self.describe(hole, lost.as_ref()))?;
+                context.record_loss(lost);
             }
             if !executes {
                 continue;
             }
-            let end = repair.apply(self.log).map_err(|error| refused("write a repaired copy of", &path, error))?;
+            let end = repair.apply(self.log).map_err(|error| io_error("write a repaired copy of", &path, error))?;
             let is_last = self.segments.last().is_some_and(|(last, _)| *last == repair.base);
-            let outdated = self.checkpoint.filter(|old| old.has_places() && old.log_end <= end.offset);
+            let outdated = self.checkpoint.filter(|old| old.has_file_positions() && old.log_end <= end.offset);
             if let Some(old) = outdated.filter(|old| old.active_base == repair.base || is_last) {
                 let (recovery_point, log_end) = (end.offset, end.offset);
                 let new =
                     Checkpoint { recovery_point, log_end, active_base: repair.base, active_size: end.file_pos, ..old };
                 let stored = new.store(self.log.disk, self.log.dir);
-                stored.map_err(|error| refused("write the checkpoint of", self.log.dir, error))?;
+                stored.map_err(|error| io_error("write the checkpoint of", self.log.dir, error))?;
                 self.checkpoint = Some(new);
             }
         }
@@ -103,7 +104,7 @@ impl<'a> BatchRepair<'a> {
     }
 
     /// Returns the lost records of a hole, excluding offsets below the log start and restored markers.
-    fn lost_in(&self, hole: &Hole) -> Option<LostRecords> {
+    fn lost_records(&self, hole: &SegmentHole) -> Option<LostRecords> {
         let log_start = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_start);
         let offsets = hole.offsets.start.max(log_start)..hole.offsets.end;
         let restored =
@@ -112,7 +113,7 @@ impl<'a> BatchRepair<'a> {
         (count > 0).then(|| LostRecords { partition: self.name.clone(), offsets, count, is_exact: hole.is_exact })
     }
 
-    fn describe(&self, hole: &Hole, lost: Option<&LostRecords>) -> String {
+    fn describe(&self, hole: &SegmentHole, lost: Option<&LostRecords>) -> String {
         let mut what = match hole.bytes.len() {
             0 => format!("batches are missing at byte {}", hole.bytes.start),
             len => format!("{len} unreadable bytes at byte {} move to a .corrupt file", hole.bytes.start),

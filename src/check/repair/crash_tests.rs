@@ -48,16 +48,17 @@ fn finish_and_check(data: &Path) -> Option<String> {
     let expected: Vec<_> =
         (0..COUNT).filter(|offset| !DAMAGED.contains(offset)).map(|offset| (offset, offset)).collect();
     let entries = fs::read_dir(data.join("t-0")).unwrap().map(|entry| entry.unwrap());
-    let side_files: Vec<_> = entries.filter(|entry| entry.file_name().to_str().unwrap().contains(".corrupt")).collect();
-    let side_files: Vec<_> = side_files.iter().map(|entry| fs::read(entry.path()).unwrap()).collect();
+    let quarantined: Vec<_> =
+        entries.filter(|entry| entry.file_name().to_str().unwrap().contains(".corrupt")).collect();
+    let quarantined: Vec<_> = quarantined.iter().map(|entry| fs::read(entry.path()).unwrap()).collect();
     let is_kept =
-        |offset: &Offset| side_files.iter().any(|bytes| bytes.len() == BATCH && bytes[BATCH - 2] == *offset as u8);
+        |offset: &Offset| quarantined.iter().any(|bytes| bytes.len() == BATCH && bytes[BATCH - 2] == *offset as u8);
     let is_right = found == expected && partition.log_end().unwrap() == COUNT && DAMAGED.iter().all(is_kept);
     (!is_right || !report.left.is_empty()).then(|| format!("{found:?} after {report}"))
 }
 
 /// Cuts the power at every step of a repair, and returns the first wrong outcome.
-fn first_wrong_cut(disk: &SimulatedDisk, survivals: &[Survival]) -> Option<String> {
+fn first_failing_power_cut(disk: &SimulatedDisk, survivals: &[Survival]) -> Option<String> {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     write_damaged(&data);
@@ -79,7 +80,7 @@ fn first_wrong_cut(disk: &SimulatedDisk, survivals: &[Survival]) -> Option<Strin
 fn power_cut_at_any_step_loses_only_the_damaged_batches() {
     let is_long = std::env::var_os("THALWEG_LONG").is_some();
     let survivals = if is_long { Survival::ALL } else { &[Survival::Entries, Survival::Some] };
-    assert_eq!(first_wrong_cut(&SimulatedDisk::new(), survivals), None);
+    assert_eq!(first_failing_power_cut(&SimulatedDisk::new(), survivals), None);
 }
 
 #[test]
@@ -87,7 +88,7 @@ fn power_cut_search_notices_a_missing_sync() {
     for point in [SyncPoint::Repair, SyncPoint::SideFile] {
         let disk = SimulatedDisk::new();
         disk.switch_off(point);
-        assert!(first_wrong_cut(&disk, &[Survival::Entries]).is_some(), "{point}");
+        assert!(first_failing_power_cut(&disk, &[Survival::Entries]).is_some(), "{point}");
     }
 }
 
@@ -100,7 +101,7 @@ fn full_disk_at_any_step_leaves_a_repairable_log() {
         let disk = SimulatedDisk::new();
         disk.fail(Fault::of(crate::sys::OperationKind::Write).after(operations).errno(ENOSPC).for_ever());
         let repaired = repair_on(dir.path(), Arc::new(disk), &RepairOptions::new().drop_damaged(true));
-        assert!(!dir.path().join("t-0").join(crate::sys::SEGMENT_BESIDE).exists());
+        assert!(!dir.path().join("t-0").join(crate::sys::SEGMENT_TEMPORARY).exists());
         assert_eq!(finish_and_check(dir.path()), None, "{operations}");
         if repaired.is_ok() {
             assert!(operations > 5);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::partition::PartitionRepair;
 use super::topic_file::rebuild_topic_file;
-use crate::check::locked_directory::ClosedDirectory;
+use crate::check::locked_directory::LockedDirectory;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::sys::{Disk, RUNNING, RealDisk, SyncPoint};
@@ -194,7 +194,7 @@ pub fn repair(directory: impl AsRef<Path>, options: &RepairOptions) -> Result<Re
 }
 
 fn repair_on(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Result<RepairReport> {
-    let directory = ClosedDirectory::lock(path, disk)?;
+    let directory = LockedDirectory::lock(path, disk)?;
     let mut partitions: Vec<_> = directory
         .entries
         .iter()
@@ -205,16 +205,16 @@ fn repair_on(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Resul
     partitions.sort();
     check_options(&partitions, options)?;
     let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
-    let mut repairing = Repairing { directory: &directory, options, report, begun: false };
+    let mut context = RepairContext { directory: &directory, options, report, has_started: false };
     for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
         if let Some(topic) = topic_of_file(&entry.name) {
-            rebuild_topic_file(&mut repairing, topic, &partitions)?;
+            rebuild_topic_file(&mut context, topic, &partitions)?;
         }
     }
     for name in partitions {
-        PartitionRepair::new(&mut repairing, name).run()?;
+        PartitionRepair::new(&mut context, name).run()?;
     }
-    Ok(repairing.report)
+    Ok(context.report)
 }
 
 fn check_options(partitions: &[TopicPartition], options: &RepairOptions) -> Result<()> {
@@ -232,45 +232,50 @@ fn check_options(partitions: &[TopicPartition], options: &RepairOptions) -> Resu
 }
 
 /// The state of a running repair: its directory, its options and the report so far.
-pub(super) struct Repairing<'a> {
-    pub(super) directory: &'a ClosedDirectory,
+pub(super) struct RepairContext<'a> {
+    pub(super) directory: &'a LockedDirectory,
     pub(super) options: &'a RepairOptions,
     report: RepairReport,
     /// Whether the first step has started, so that the clean-shutdown marker is already removed.
-    begun: bool,
+    has_started: bool,
 }
 
-impl Repairing<'_> {
+impl RepairContext<'_> {
     /// Adds a step to the report, and returns whether the caller should perform it, which is false in a dry run.
     /// Removes the clean-shutdown marker before the first real step.
-    pub(super) fn step(
+    pub(super) fn begin_step(
         &mut self,
         partition: Option<&TopicPartition>,
         file: &Path,
         what: impl Into<String>,
     ) -> Result<bool> {
-        if !self.options.dry_run && !self.begun {
-            self.remove_clean_mark()?;
-            self.begun = true;
+        if !self.options.dry_run && !self.has_started {
+            self.remove_clean_shutdown_marker()?;
+            self.has_started = true;
         }
-        let step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
-        self.report.steps.push(step);
+        let begin_step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
+        self.report.steps.push(begin_step);
         Ok(!self.options.dry_run)
     }
 
     /// Adds the records that the current step loses to the report.
-    pub(super) fn lose(&mut self, lost: Option<LostRecords>) {
+    pub(super) fn record_loss(&mut self, lost: Option<LostRecords>) {
         self.report.lost.extend(lost);
     }
 
     /// Adds a problem that stays unrepaired to the report.
-    pub(super) fn leave(&mut self, partition: Option<&TopicPartition>, file: &Path, what: impl Into<String>) {
-        let step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
-        self.report.left.push(step);
+    pub(super) fn record_unrepaired(
+        &mut self,
+        partition: Option<&TopicPartition>,
+        file: &Path,
+        what: impl Into<String>,
+    ) {
+        let begin_step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
+        self.report.left.push(begin_step);
     }
 
-    fn remove_clean_mark(&self) -> Result<()> {
-        let ClosedDirectory { path, disk, .. } = self.directory;
+    fn remove_clean_shutdown_marker(&self) -> Result<()> {
+        let LockedDirectory { path, disk, .. } = self.directory;
         for mark in [RUNNING, CLEAN_SHUTDOWN].map(|name| path.join(name)) {
             match disk.remove_file(&mark) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -303,7 +308,7 @@ mod tests {
 
     /// Creates a directory whose log `t-0` has 30 records in several segments, with a corrupt batch in the third. Also
     /// returns the offset of that batch.
-    fn damaged() -> (tempfile::TempDir, Offset) {
+    fn create_corrupt_directory() -> (tempfile::TempDir, Offset) {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(500);
@@ -337,7 +342,7 @@ mod tests {
         let options = RepairOptions::new().cut_damage(true);
         for with_checkpoint in [true, false] {
             for syncs in 0.. {
-                let (dir, expected) = damaged();
+                let (dir, expected) = create_corrupt_directory();
                 if !with_checkpoint {
                     fs::remove_file(dir.path().join("t-0/thalweg-checkpoint")).unwrap();
                 }
@@ -366,8 +371,8 @@ mod tests {
         }
     }
 
-    /// Undoes the corruption that [`damaged`] introduced.
-    fn heal(dir: &Path, end: Offset) {
+    /// Undoes the corruption that [`create_corrupt_directory`] introduced.
+    fn undo_corruption(dir: &Path, end: Offset) {
         let log = dir.join(format!("t-0/{:020}.log", end - 1));
         let mut content = fs::read(&log).unwrap();
         content[69 + 65] ^= 1;
@@ -375,29 +380,29 @@ mod tests {
     }
 
     /// Interrupts a repair after every possible number of disk changes, opens the directory, repairs it again, and
-    /// checks that the log ends at an `expected` offset. `prepare` receives the directory from [`damaged`] and the
+    /// checks that the log ends at an `expected` offset. `prepare` receives the directory from [`create_corrupt_directory`] and the
     /// corrupt offset.
-    fn check_going_on(prepare: impl Fn(&Path, Offset), options: &RepairOptions, expected: &[Offset]) {
+    fn assert_repair_resumes(prepare: impl Fn(&Path, Offset), options: &RepairOptions, expected: &[Offset]) {
         for changes in 0.. {
-            let (dir, damage) = damaged();
+            let (dir, damage) = create_corrupt_directory();
             prepare(dir.path(), damage);
             let disk = FaultyDisk::default();
             let faults = disk.faults();
-            faults.breaks.store(true, crate::sync::Ordering::SeqCst);
-            faults.pretends.store(true, crate::sync::Ordering::SeqCst);
+            faults.keeps_failing.store(true, crate::sync::Ordering::SeqCst);
+            faults.skips_syncs.store(true, crate::sync::Ordering::SeqCst);
             *faults.changes_left.lock() = Some(changes);
             let _ = repair_on(dir.path(), Arc::new(disk), options);
-            let is_enough = faults.are_changes_left();
-            if !is_enough {
+            let ran_to_completion = faults.are_changes_left();
+            if !ran_to_completion {
                 drop(Broker::open(dir.path()).unwrap());
                 let disk = FaultyDisk::default();
-                disk.faults().pretends.store(true, crate::sync::Ordering::SeqCst);
+                disk.faults().skips_syncs.store(true, crate::sync::Ordering::SeqCst);
                 let report = repair_on(dir.path(), Arc::new(disk), options).unwrap();
                 assert!(report.left.is_empty(), "{changes}: {report}");
             }
             let end = open_log_end(dir.path()).unwrap();
             assert!(expected.contains(&end), "{changes}: {end}");
-            if is_enough {
+            if ran_to_completion {
                 assert!(changes > 5);
                 break;
             }
@@ -408,8 +413,8 @@ mod tests {
     fn interrupted_truncation_is_completed_by_the_next_run() {
         for offset in [3, 8, 0] {
             let options = RepairOptions::new().truncate_to(TopicPartition::new("t", 0), offset);
-            check_going_on(heal, &options, &[offset]);
-            check_going_on(|_, _| {}, &options, &[offset]); // truncates before the corrupt batch
+            assert_repair_resumes(undo_corruption, &options, &[offset]);
+            assert_repair_resumes(|_, _| {}, &options, &[offset]); // truncates before the corrupt batch
         }
     }
 
@@ -420,14 +425,14 @@ mod tests {
             let old = Checkpoint::load(&RealDisk::default(), &dir).unwrap().0.unwrap();
             Checkpoint { log_start, ..old }.store(&RealDisk::default(), &dir).unwrap();
         };
-        let (options, behind) = (RepairOptions::new().cut_damage(true), damaged().1 + 1);
-        check_going_on(|dir, damage| starts_at(dir, damage + 1), &options, &[behind]);
-        let (dir, _) = damaged(); // the corrupt segment will be below the log start
+        let (options, new_start) = (RepairOptions::new().cut_damage(true), create_corrupt_directory().1 + 1);
+        assert_repair_resumes(|dir, damage| starts_at(dir, damage + 1), &options, &[new_start]);
+        let (dir, _) = create_corrupt_directory(); // the corrupt segment will be below the log start
         starts_at(dir.path(), 29);
         assert_eq!(repair(dir.path(), &options).unwrap().steps.len(), 0);
         assert_eq!(open_log_end(dir.path()).unwrap(), 30);
-        let without_beginning = |dir: &Path, damage| {
-            heal(dir, damage);
+        let remove_first_segments = |dir: &Path, damage| {
+            undo_corruption(dir, damage);
             for entry in RealDisk::default().list(&dir.join("t-0")).unwrap() {
                 if SegmentFile::Log.base_of(&entry.name).is_some_and(|base| base < damage - 1) {
                     fs::remove_file(dir.join("t-0").join(entry.name)).unwrap();
@@ -435,13 +440,13 @@ mod tests {
             }
         };
         let options = RepairOptions::new().truncate_to(TopicPartition::new("t", 0), 3);
-        check_going_on(without_beginning, &options, &[3]);
+        assert_repair_resumes(remove_first_segments, &options, &[3]);
     }
 
     #[test]
     fn missing_segments_are_not_mistaken_for_an_interrupted_truncation() {
-        let (dir, damage) = damaged();
-        heal(dir.path(), damage);
+        let (dir, damage) = create_corrupt_directory();
+        undo_corruption(dir.path(), damage);
         for entry in RealDisk::default().list(&dir.path().join("t-0")).unwrap() {
             if SegmentFile::Log.base_of(&entry.name).is_some_and(|base| damage <= base) {
                 fs::remove_file(dir.path().join("t-0").join(entry.name)).unwrap();

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use crate::log::{Checkpoint, LeaderEpochs, keep_end, set_aside};
-use crate::segment::{End, SegmentFile, segment_path};
+use crate::log::{Checkpoint, LeaderEpochs, quarantine_file, quarantine_range};
+use crate::segment::{SegmentEnd, SegmentFile, segment_path};
 use crate::sys::{Disk, OpenMode, SyncPoint, replace_with_copy};
 use crate::types::Offset;
 
@@ -26,22 +26,22 @@ impl LogDir<'_> {
     /// truncation point. After that, the log already ends there, and the new leader epoch shows that a repair truncated
     /// it, even below the recovery point. An open in between sees either the old log or a shorter one, and rejects
     /// appends if the log ends below its recovery point.
-    pub(super) fn cut(
+    pub(super) fn truncate(
         self,
         base: Offset,
         len: u64,
-        end: End,
-        behind: &[(Offset, u64)],
+        end: SegmentEnd,
+        later_segments: &[(Offset, u64)],
         checkpoint: Checkpoint,
     ) -> io::Result<()> {
         let path = segment_path(self.dir, base, SegmentFile::Log);
         if u64::from(end.file_pos) < len {
             let file = self.disk.open(&path, OpenMode::Read)?;
-            keep_end(self.disk, &*file, &path, u64::from(end.file_pos)..len)?;
+            quarantine_range(self.disk, &*file, &path, u64::from(end.file_pos)..len)?;
         }
-        self.raise_epoch(end.offset)?;
-        for &(segment_base, segment_len) in behind.iter().rev() {
-            self.set_aside(segment_base, segment_len)?;
+        self.increment_epoch(end.offset)?;
+        for &(segment_base, segment_len) in later_segments.iter().rev() {
+            self.quarantine_segment(segment_base, segment_len)?;
         }
         if u64::from(end.file_pos) < len {
             replace_with_copy(self.disk, &path, u64::from(end.file_pos), SyncPoint::Repair)?;
@@ -53,33 +53,33 @@ impl LogDir<'_> {
 
     /// Replaces the log with an empty one that starts at `offset`.
     ///
-    /// The leader epoch and the checkpoint are written first, so that [`is_restarting`](LogDir::is_restarting) can
+    /// The leader epoch and the checkpoint are written first, so that [`is_interrupted_reset`](LogDir::is_interrupted_reset) can
     /// distinguish an interrupted reset from a loss of segments. If a crash leaves some old segments, the same repair
     /// finds the same problem again. An open then either fails or sees the old records from `offset` onward.
-    pub(super) fn restart(self, offset: Offset, segments: &[(Offset, u64)]) -> io::Result<()> {
-        self.raise_epoch(offset)?;
-        restarted(offset).store(self.disk, self.dir)?;
+    pub(super) fn reset(self, offset: Offset, segments: &[(Offset, u64)]) -> io::Result<()> {
+        self.increment_epoch(offset)?;
+        empty_checkpoint(offset).store(self.disk, self.dir)?;
         for &(segment_base, segment_len) in segments.iter().rev() {
-            self.set_aside(segment_base, segment_len)?;
+            self.quarantine_segment(segment_base, segment_len)?;
         }
         let path = segment_path(self.dir, offset, SegmentFile::Log);
         self.disk.open(&path, OpenMode::Create)?.sync(SyncPoint::Repair)?;
         self.disk.sync_dir(self.dir, SyncPoint::RepairName)
     }
 
-    /// Returns whether a log without segments was left by an interrupted [`restart`](LogDir::restart).
-    pub(super) fn is_restarting(self, checkpoint: Checkpoint) -> io::Result<bool> {
-        Ok(checkpoint == restarted(checkpoint.log_start) && self.has_cut_at(checkpoint.log_start)?)
+    /// Returns whether a log without segments was left by an interrupted [`reset`](LogDir::reset).
+    pub(super) fn is_interrupted_reset(self, checkpoint: Checkpoint) -> io::Result<bool> {
+        Ok(checkpoint == empty_checkpoint(checkpoint.log_start) && self.was_truncated_at(checkpoint.log_start)?)
     }
 
     /// Returns whether the leader epoch file shows that the most recent truncation was at `offset`.
-    pub(super) fn has_cut_at(self, offset: Offset) -> io::Result<bool> {
-        Ok(LeaderEpochs::load(self.disk, self.dir)?.0.has_cut_at(offset))
+    pub(super) fn was_truncated_at(self, offset: Offset) -> io::Result<bool> {
+        Ok(LeaderEpochs::load(self.disk, self.dir)?.0.was_truncated_at(offset))
     }
 
     /// Starts a new leader epoch at `log_end`. An unreadable epoch file is recreated.
-    pub(super) fn raise_epoch(self, log_end: Offset) -> io::Result<()> {
-        LeaderEpochs::load(self.disk, self.dir)?.0.raised_at(log_end).store(self.disk, self.dir)
+    pub(super) fn increment_epoch(self, log_end: Offset) -> io::Result<()> {
+        LeaderEpochs::load(self.disk, self.dir)?.0.after_truncation(log_end).store(self.disk, self.dir)
     }
 
     /// Removes the index files of a segment. They are rebuilt from the log when needed.
@@ -93,14 +93,14 @@ impl LogDir<'_> {
         self.disk.sync_dir(self.dir, SyncPoint::RepairName)
     }
 
-    fn set_aside(self, base: Offset, len: u64) -> io::Result<()> {
-        set_aside(self.disk, &segment_path(self.dir, base, SegmentFile::Log), len)?;
+    fn quarantine_segment(self, base: Offset, len: u64) -> io::Result<()> {
+        quarantine_file(self.disk, &segment_path(self.dir, base, SegmentFile::Log), len)?;
         self.remove_indexes(base)
     }
 }
 
 /// Returns the checkpoint of an empty log that starts at `offset`.
-fn restarted(offset: Offset) -> Checkpoint {
+fn empty_checkpoint(offset: Offset) -> Checkpoint {
     Checkpoint {
         recovery_point: offset,
         log_start: offset,

@@ -19,14 +19,14 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::log_dir::LogDir;
-use super::segment::{Hole, SegmentRepair};
+use super::segment::{SegmentHole, SegmentRepair};
 use crate::check::inspect::txn_index::{AbortedTransaction, parse_txn_index};
-use crate::check::locked_directory::read_whole;
+use crate::check::locked_directory::read_file;
 use crate::record::{
     Batch, BatchBuilder, BatchFields, BatchHeader, Compression, ControlType, EndTransaction, HEADER_LEN, ProducerEpoch,
     RecordIter,
 };
-use crate::segment::{ScanOffsets, SegmentFile, scan_whole, segment_path};
+use crate::segment::{ScanOffsets, SegmentFile, scan_valid_prefix, segment_path};
 use crate::sys::{DiskFile, OpenMode, SyncPoint, write_atomically};
 use crate::types::{FilePos, Offset, Timestamp};
 
@@ -34,12 +34,12 @@ use crate::types::{FilePos, Offset, Timestamp};
 const MARKER_LEN: usize = 78;
 
 /// Byte positions, within a batch, of the checksum and of the first byte that it covers.
-const CRC: usize = 17;
-const CHECKSUMMED: usize = 21;
+const CRC_POS: usize = 17;
+const CRC_COVERAGE_START: usize = 21;
 
 /// A transaction marker that replaces unreadable bytes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Marker {
+pub(super) struct RestoredMarker {
     pub(super) offset: Offset,
     pub(super) producer: ProducerEpoch,
     kind: ControlType,
@@ -48,7 +48,7 @@ pub(super) struct Marker {
     pub(super) in_doubt_from: Option<Offset>,
 }
 
-impl Marker {
+impl RestoredMarker {
     /// Encodes the marker as a batch with the offset and leader epoch in `fields`.
     pub(super) fn to_batch(self, fields: BatchFields) -> io::Result<Vec<u8>> {
         let mut batch = BatchBuilder::new();
@@ -56,7 +56,7 @@ impl Marker {
         batch.set_producer(self.producer.id, self.producer.epoch, -1);
         let value = EndTransaction { coordinator_epoch: 0 }.to_value();
         batch.push(self.timestamp, Some(&self.kind.to_key()), Some(&value), std::iter::empty());
-        Ok(batch.finish(Compression::None, None).map_err(|why| io::Error::other(why.to_string()))?.to_vec())
+        Ok(batch.finish(Compression::None, None).map_err(|error| io::Error::other(error.to_string()))?.to_vec())
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) struct AbortedIndex(Vec<AbortedTransaction>);
 impl AbortedIndex {
     /// Reads the index. Returns `None` if it is missing or malformed.
     fn load(log: LogDir<'_>, base: Offset) -> io::Result<Option<Self>> {
-        match read_whole(log.disk, &log.dir.join(format!("{base:020}.txnindex"))) {
+        match read_file(log.disk, &log.dir.join(format!("{base:020}.txnindex"))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             bytes => {
                 let (entries, damage) = parse_txn_index(&bytes?, base);
@@ -91,7 +91,7 @@ impl AbortedIndex {
 
 /// The metadata of an intact transactional batch.
 #[derive(Clone, Copy)]
-struct Transactional {
+struct TransactionalBatch {
     producer: ProducerEpoch,
     offset: Offset,
     timestamp: Timestamp,
@@ -101,13 +101,13 @@ struct Transactional {
     is_commit: bool,
 }
 
-impl Transactional {
-    fn of(batch: &Batch<'_>) -> Option<Self> {
+impl TransactionalBatch {
+    fn from_batch(batch: &Batch<'_>) -> Option<Self> {
         let id = batch.producer_id().filter(|_| batch.is_transactional())?;
         let is_plain_marker = batch.is_control() && batch.check_records(batch.records_bytes()).is_ok();
         let record = is_plain_marker.then(|| RecordIter::new(*batch, batch.records_bytes()).next()).flatten();
         let kind = record.and_then(|record| ControlType::from_key(record.key()?).ok());
-        Some(Transactional {
+        Some(TransactionalBatch {
             producer: ProducerEpoch { id, epoch: batch.producer_epoch() },
             offset: batch.base_offset(),
             timestamp: batch.max_timestamp(),
@@ -121,17 +121,17 @@ impl Transactional {
 
 /// A transaction that has no marker yet.
 #[derive(Clone, Copy)]
-struct Open {
-    first: Offset,
-    latest: Transactional,
+struct OngoingTransaction {
+    first_offset: Offset,
+    latest_batch: TransactionalBatch,
 }
 
 /// The state of a log's transactions, replayed in offset order up to each hole.
-struct Replay {
-    batches: Vec<Transactional>,
+struct TransactionReplay {
+    batches: Vec<TransactionalBatch>,
     /// The number of `batches` that have been replayed.
     replayed: usize,
-    open: BTreeMap<i64, Open>,
+    open: BTreeMap<i64, OngoingTransaction>,
     /// The well-formed `.txnindex` files, keyed by the base offset of their segment.
     indexes: BTreeMap<Offset, AbortedIndex>,
 }
@@ -145,7 +145,8 @@ pub(super) fn restore_markers(
     segments: &[(Offset, u64)],
     repairs: &mut [SegmentRepair],
 ) -> io::Result<Option<Offset>> {
-    let mut replay = Replay { batches: Vec::new(), replayed: 0, open: BTreeMap::new(), indexes: BTreeMap::new() };
+    let mut replay =
+        TransactionReplay { batches: Vec::new(), replayed: 0, open: BTreeMap::new(), indexes: BTreeMap::new() };
     for (base, len) in segments {
         let repair = repairs.iter().find(|repair| repair.base == *base);
         replay.read(log, *base, FilePos::try_from(*len).unwrap_or(FilePos::MAX), repair)?;
@@ -154,20 +155,21 @@ pub(super) fn restore_markers(
         let file = log.disk.open(&segment_path(log.dir, repair.base, SegmentFile::Log), OpenMode::Read)?;
         for hole in &mut repair.holes {
             replay.advance_to(hole.offsets.start);
-            let Some(markers) = replay.markers_of(&*file, repair.base, hole)? else {
+            let Some(markers) = replay.markers_for_hole(&*file, repair.base, hole)? else {
                 return Ok(Some(hole.offsets.start));
             };
-            let last_stable_offset = replay.open.values().map(|open| open.first).min().unwrap_or(0);
+            let last_stable_offset = replay.open.values().map(|open| open.first_offset).min().unwrap_or(0);
             for marker in &markers {
                 let ended = replay.open.remove(&marker.producer.id);
                 let Some(open) = ended.filter(|_| marker.kind == ControlType::Abort) else { continue };
                 // Kafka's consumers learn of an abort only from the index, so the abort must be listed there.
                 let known = || replay.indexes.get(&repair.base).cloned().unwrap_or_default();
                 let AbortedIndex(entries) = repair.aborted.get_or_insert_with(known);
-                if let Err(at) = entries.binary_search_by_key(&marker.offset, |entry| entry.last_offset) {
-                    let (producer_id, first_offset, last_offset) = (marker.producer.id, open.first, marker.offset);
+                if let Err(index) = entries.binary_search_by_key(&marker.offset, |entry| entry.last_offset) {
+                    let (producer_id, first_offset, last_offset) =
+                        (marker.producer.id, open.first_offset, marker.offset);
                     entries.insert(
-                        at,
+                        index,
                         AbortedTransaction { version: 0, producer_id, first_offset, last_offset, last_stable_offset },
                     );
                 }
@@ -178,7 +180,7 @@ pub(super) fn restore_markers(
     Ok(None)
 }
 
-impl Replay {
+impl TransactionReplay {
     /// Collects the intact transactional batches of a segment, and loads its `.txnindex`.
     fn read(&mut self, log: LogDir<'_>, base: Offset, len: FilePos, repair: Option<&SegmentRepair>) -> io::Result<()> {
         let file = log.disk.open(&segment_path(log.dir, base, SegmentFile::Log), OpenMode::Read)?;
@@ -186,7 +188,9 @@ impl Replay {
         let holes = repair.iter().flat_map(|repair| &repair.holes).map(|hole| hole.bytes.clone());
         let mut from = 0;
         for skipped in holes.chain(std::iter::once(len..len)) {
-            scan_whole(&*file, from..skipped.start, offsets, |_, batch| self.batches.extend(Transactional::of(batch)))?;
+            scan_valid_prefix(&*file, from..skipped.start, offsets, |_, batch| {
+                self.batches.extend(TransactionalBatch::from_batch(batch))
+            })?;
             from = skipped.end;
         }
         self.indexes.extend(AbortedIndex::load(log, base)?.map(|index| (base, index)));
@@ -198,18 +202,26 @@ impl Replay {
             if batch.is_marker {
                 self.open.remove(&batch.producer.id);
             } else {
-                self.open.entry(batch.producer.id).or_insert(Open { first: batch.offset, latest: *batch }).latest =
-                    *batch;
+                self.open
+                    .entry(batch.producer.id)
+                    .or_insert(OngoingTransaction { first_offset: batch.offset, latest_batch: *batch })
+                    .latest_batch = *batch;
             }
             self.replayed += 1;
         }
     }
 
     /// Returns the markers to write into a hole, sorted by offset, or `None` if the hole has too few offsets for them.
-    fn markers_of(&self, file: &dyn DiskFile, base: Offset, hole: &Hole) -> io::Result<Option<Vec<Marker>>> {
+    fn markers_for_hole(
+        &self,
+        file: &dyn DiskFile,
+        base: Offset,
+        hole: &SegmentHole,
+    ) -> io::Result<Option<Vec<RestoredMarker>>> {
         let mut bytes = [0; MARKER_LEN];
         file.read_at(&mut bytes, u64::from(hole.bytes.start))?;
-        let Some(header) = BatchHeader::of_whole(&bytes).filter(|header| may_hold_marker(hole, header)) else {
+        let Some(header) = BatchHeader::from_prefix_unchecked(&bytes).filter(|header| may_hold_marker(hole, header))
+        else {
             return Ok(Some(Vec::new()));
         };
         if hole.bytes.len() == MARKER_LEN
@@ -231,7 +243,10 @@ impl Replay {
             };
             markers.insert(
                 offset,
-                Marker { in_doubt_from: Some(open.first), ..self.abort(open.latest.producer.id, offset) },
+                RestoredMarker {
+                    in_doubt_from: Some(open.first_offset),
+                    ..self.abort(open.latest_batch.producer.id, offset)
+                },
             );
         }
         Ok(Some(markers.into_values().collect()))
@@ -242,11 +257,11 @@ impl Replay {
     }
 
     /// Returns an abort marker with the producer's latest epoch and timestamp.
-    fn abort(&self, id: i64, offset: Offset) -> Marker {
+    fn abort(&self, id: i64, offset: Offset) -> RestoredMarker {
         let latest = self.batches.iter().take(self.replayed).rev().find(|batch| batch.producer.id == id);
         let producer = latest.map_or(ProducerEpoch { id, epoch: 0 }, |batch| batch.producer);
         let timestamp = latest.map_or(0, |batch| batch.timestamp);
-        Marker { offset, producer, kind: ControlType::Abort, timestamp, in_doubt_from: None }
+        RestoredMarker { offset, producer, kind: ControlType::Abort, timestamp, in_doubt_from: None }
     }
 
     /// Reconstructs a corrupt marker by encoding the possible markers of all open transactions. Returns the first one
@@ -256,12 +271,12 @@ impl Replay {
         offset: Offset,
         header: &BatchHeader,
         bytes: &[u8; MARKER_LEN],
-    ) -> io::Result<Option<Marker>> {
-        for ProducerEpoch { id, epoch } in self.open.values().map(|open| open.latest.producer) {
+    ) -> io::Result<Option<RestoredMarker>> {
+        for ProducerEpoch { id, epoch } in self.open.values().map(|open| open.latest_batch.producer) {
             for epoch in [header.producer_epoch(), epoch, epoch.saturating_add(1)] {
                 for timestamp in [header.base_timestamp(), header.max_timestamp()] {
                     for kind in [ControlType::Commit, ControlType::Abort] {
-                        let marker = Marker {
+                        let marker = RestoredMarker {
                             offset,
                             producer: ProducerEpoch { id, epoch },
                             kind,
@@ -269,7 +284,7 @@ impl Replay {
                             in_doubt_from: None,
                         };
                         let candidate = marker.to_batch(BatchFields::default())?;
-                        let parts = [CRC..CHECKSUMMED, CHECKSUMMED..MARKER_LEN];
+                        let parts = [CRC_POS..CRC_COVERAGE_START, CRC_COVERAGE_START..MARKER_LEN];
                         if parts.into_iter().any(|part| candidate.get(part.clone()) == bytes.get(part)) {
                             return Ok(Some(marker));
                         }
@@ -281,15 +296,15 @@ impl Replay {
     }
 
     /// Returns whether the transaction may have ended in `hole` with an unknown outcome.
-    fn is_in_doubt(&self, open: &Open, base: Offset, hole: &Hole) -> bool {
-        let producer = open.latest.producer;
+    fn is_in_doubt(&self, open: &OngoingTransaction, base: Offset, hole: &SegmentHole) -> bool {
+        let producer = open.latest_batch.producer;
         let is_listed = self.aborted().any(|entry| {
-            entry.producer_id == producer.id && (entry.first_offset..entry.last_offset).contains(&open.first)
+            entry.producer_id == producer.id && (entry.first_offset..entry.last_offset).contains(&open.first_offset)
         });
         let mut later = self.batches.iter().skip(self.replayed).filter(|batch| batch.producer.id == producer.id);
         let owns_hole = later.clone().next().is_some_and(|next| {
-            let lost = Offset::from(next.first_sequence) - Offset::from(open.latest.last_sequence) - 1;
-            let is_adjacent = next.offset == hole.offsets.end && open.latest.offset < hole.offsets.start;
+            let lost = Offset::from(next.first_sequence) - Offset::from(open.latest_batch.last_sequence) - 1;
+            let is_adjacent = next.offset == hole.offsets.end && open.latest_batch.offset < hole.offsets.start;
             !next.is_marker && next.producer == producer && is_adjacent && lost == hole.offsets.end - hole.offsets.start
         });
         let commits =
@@ -299,7 +314,7 @@ impl Replay {
 }
 
 /// Returns whether a hole that starts with the unvalidated `header` can contain a transaction marker.
-fn may_hold_marker(hole: &Hole, header: &BatchHeader) -> bool {
+fn may_hold_marker(hole: &SegmentHole, header: &BatchHeader) -> bool {
     let (len, offsets) = (hole.bytes.len(), hole.offsets.end - hole.offsets.start);
     if offsets == 0 || (1..MARKER_LEN).contains(&len) {
         return false;

@@ -5,21 +5,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::batches::BatchRepair;
-use super::directory::{LostRecords, Repairing};
+use super::directory::{LostRecords, RepairContext};
 use super::log_dir::LogDir;
 use crate::check::finding::Severity;
-use crate::check::inspect::classify::{is_of_replacement, segments};
-use crate::check::inspect::segment_check::{SegmentWalk, WalkPlace, walk_segment};
+use crate::check::inspect::classify::{is_replacement_file, segments};
+use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::error::{Error, Result};
-use crate::log::{CHECKPOINT_FILE, Checkpoint, Found, Judge, LeaderEpochs, LeftoverPlan};
-use crate::segment::{End, ScanOffsets, SegmentFile, holds_batch_behind, scan, segment_path};
+use crate::log::{CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, LeftoverPlan};
+use crate::segment::{ScanOffsets, SegmentEnd, SegmentFile, has_batch_after, scan, segment_path};
 use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The state of the repair of one partition.
 pub(super) struct PartitionRepair<'r, 'a> {
-    repairing: &'r mut Repairing<'a>,
+    context: &'r mut RepairContext<'a>,
     name: TopicPartition,
     dir: PathBuf,
     checkpoint: Option<Checkpoint>,
@@ -30,36 +30,36 @@ pub(super) struct PartitionRepair<'r, 'a> {
 }
 
 /// The result of scanning a log: where its valid prefix ends, and why.
-struct Survey {
+struct LogScan {
     /// The index in `segments` of the segment in which the valid prefix ends.
-    last: usize,
-    end: End,
+    last_segment: usize,
+    end: SegmentEnd,
     /// The kind and a description of the corruption that ends the valid prefix, if any.
-    damage: Option<(Found, String)>,
+    damage: Option<(DamageKind, String)>,
 }
 
 /// The change that a repair makes to the end of a log.
-enum Plan {
+enum RepairPlan {
     Keep,
-    Cut { segment: usize, end: End, why: String },
-    Restart { offset: Offset, why: String },
+    Truncate { segment: usize, end: SegmentEnd, reason: String },
+    Reset { offset: Offset, reason: String },
 }
 
 impl<'r, 'a> PartitionRepair<'r, 'a> {
-    pub(super) fn new(repairing: &'r mut Repairing<'a>, name: TopicPartition) -> Self {
-        let dir = repairing.directory.path.join(name.to_string());
+    pub(super) fn new(context: &'r mut RepairContext<'a>, name: TopicPartition) -> Self {
+        let dir = context.directory.path.join(name.to_string());
         let (segments, damaged_checkpoint) = (Vec::new(), None);
-        PartitionRepair { repairing, name, dir, checkpoint: None, damaged_checkpoint, segments }
+        PartitionRepair { context, name, dir, checkpoint: None, damaged_checkpoint, segments }
     }
 
     pub(super) fn run(mut self) -> Result<()> {
         let disk = self.disk();
-        let entries = disk.list(&self.dir).map_err(|error| self.refused("list", &self.dir, error))?;
-        if let Some(entry) = entries.iter().find(|entry| is_of_replacement(&entry.name)) {
+        let entries = disk.list(&self.dir).map_err(|error| self.io_error("list", &self.dir, error))?;
+        if let Some(entry) = entries.iter().find(|entry| is_replacement_file(&entry.name)) {
             let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
             let checkpoint = Checkpoint::load(disk, &self.dir).ok().and_then(|(checkpoint, _)| checkpoint);
-            let plan = LeftoverPlan::of(disk, &self.dir, &files, checkpoint).unwrap_or_default();
-            let only_copy = plan.only_copies.iter().find(|(name, _)| checkpoint.is_some() && is_of_replacement(name));
+            let plan = LeftoverPlan::examine(disk, &self.dir, &files, checkpoint).unwrap_or_default();
+            let only_copy = plan.only_copies.iter().find(|(name, _)| checkpoint.is_some() && is_replacement_file(name));
             let (name, what) = match (&plan.corrupt, only_copy) {
                 (Some((name, ..)), _) => (
                     name,
@@ -75,12 +75,12 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                     "a segment replacement or deletion was interrupted: open the directory first, which completes it",
                 ),
             };
-            self.leave(&self.dir.join(name), what);
+            self.record_unrepaired(&self.dir.join(name), what);
             return Ok(());
         }
         self.segments = segments(&entries).0;
         (self.checkpoint, self.damaged_checkpoint) = Checkpoint::load(disk, &self.dir)
-            .map_err(|error| self.refused("read the checkpoint of", &self.dir, error))?;
+            .map_err(|error| self.io_error("read the checkpoint of", &self.dir, error))?;
         let below = self.judge().count_below_start(self.segments.iter().map(|(base, _)| *base));
         self.segments.drain(..below); // the next open removes them
         if !entries.iter().any(|entry| entry.name == CHECKPOINT_FILE) {
@@ -91,101 +91,110 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         }
         let (dir, name, segments) = (self.dir.clone(), self.name.clone(), self.segments.clone());
         let mut batches = BatchRepair::new(LogDir { disk, dir: &dir }, &name, &segments, self.checkpoint);
-        let drops = self.repairing.options.drop_damaged && self.asked_end().is_none();
-        let Some(mut survey) = self.survey(drops.then_some(&mut batches))? else { return Ok(()) };
-        if !batches.carry_out(self.repairing)? {
-            if !self.repairing.options.cut_damage {
+        let drops = self.context.options.drop_damaged && self.requested_end().is_none();
+        let Some(mut scan_log) = self.scan_log(drops.then_some(&mut batches))? else { return Ok(()) };
+        if !batches.execute(self.context)? {
+            if !self.context.options.cut_damage {
                 return Ok(());
             }
-            let Some(undropped) = self.survey(None)? else { return Ok(()) };
-            survey = undropped;
+            let Some(undropped) = self.scan_log(None)? else { return Ok(()) };
+            scan_log = undropped;
         }
-        if let Some(plan) = self.plan(&survey)? {
-            self.carry_out(&survey, plan)?;
+        if let Some(plan) = self.plan(&scan_log)? {
+            self.execute(&scan_log, plan)?;
         }
         Ok(())
     }
 
     fn disk(&self) -> &'a dyn Disk {
-        &*self.repairing.directory.disk
+        &*self.context.directory.disk
     }
 
     /// Repairs a log that has no segments. If it has no checkpoint either and the topic file does not list it, nothing
     /// was lost, and the next open creates it.
     fn repair_empty(&mut self) -> Result<()> {
-        let (offset, why) = match self.checkpoint {
+        let (offset, reason) = match self.checkpoint {
             Some(Checkpoint { log_start, log_end, .. }) => {
                 (log_start, format!("all segments are missing, and the log had reached at least offset {log_end}"))
             }
-            None if self.is_in_use() => (0, "all segments and the checkpoint are missing".to_owned()),
+            None if self.is_listed_in_topic_file() => (0, "all segments and the checkpoint are missing".to_owned()),
             None => return Ok(()),
         };
-        let goes_on = self.checkpoint.map_or(Ok(false), |checkpoint| self.log_dir().is_restarting(checkpoint));
-        let goes_on = goes_on.map_err(|error| self.refused("read the leader epochs of", &self.dir, error))?;
-        if !self.repairing.options.accept_loss && !goes_on {
-            self.leave(
+        let is_resuming =
+            self.checkpoint.map_or(Ok(false), |checkpoint| self.log_dir().is_interrupted_reset(checkpoint));
+        let is_resuming = is_resuming.map_err(|error| self.io_error("read the leader epochs of", &self.dir, error))?;
+        if !self.context.options.accept_loss && !is_resuming {
+            self.record_unrepaired(
                 &self.dir.clone(),
-                &format!("{why}; to reset it to an empty log at offset {offset}, use the option to accept the loss"),
+                &format!("{reason}; to reset it to an empty log at offset {offset}, use the option to accept the loss"),
             );
             return Ok(());
         }
-        self.restart(offset, &why)
+        self.reset_log(offset, &reason)
     }
 
     /// Returns whether the topic file lists this partition as live and created.
-    fn is_in_use(&self) -> bool {
-        let path = self.repairing.directory.path.join(format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
+    fn is_listed_in_topic_file(&self) -> bool {
+        let path = self.context.directory.path.join(format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
         let file = read_text(self.disk(), &path).ok().and_then(|text| TopicFile::from_text(&text).ok());
-        file.is_some_and(|file| file.state == TopicState::Live && file.is_made(self.name.partition()))
+        file.is_some_and(|file| file.state == TopicState::Live && file.is_materialized(self.name.partition()))
     }
 
     /// Scans the segments up to the first one that is corrupt or followed by a gap, and removes invalid index files. A
     /// segment that `batches` can repair counts as intact. Returns `None`, and reports the problem, if a segment cannot
     /// be read.
-    fn survey(&mut self, mut batches: Option<&mut BatchRepair<'_>>) -> Result<Option<Survey>> {
-        let mut survey: Option<Survey> = None;
-        for (at, (base, len)) in self.segments.clone().into_iter().enumerate() {
+    fn scan_log(&mut self, mut batches: Option<&mut BatchRepair<'_>>) -> Result<Option<LogScan>> {
+        let mut scan_log: Option<LogScan> = None;
+        for (index, (base, len)) in self.segments.clone().into_iter().enumerate() {
             let path = segment_path(&self.dir, base, SegmentFile::Log);
-            let Some(short) = FilePos::try_from(len).ok().filter(|len| *len <= i32::MAX as FilePos) else {
-                self.leave(&path, "the segment exceeds the maximum size of 2^31 bytes: truncate or remove it manually");
+            let Some(checked_len) = FilePos::try_from(len).ok().filter(|len| *len <= i32::MAX as FilePos) else {
+                self.record_unrepaired(
+                    &path,
+                    "the segment exceeds the maximum size of 2^31 bytes: truncate or remove it manually",
+                );
                 return Ok(None);
             };
-            let walk = match self.walk(base, short) {
-                Ok(walk) => walk,
+            let scan_segment = match self.scan_segment(base, checked_len) {
+                Ok(scan_segment) => scan_segment,
                 Err(error) => {
-                    self.leave(&path, &format!("could not read the segment: {error}"));
+                    self.record_unrepaired(&path, &format!("could not read the segment: {error}"));
                     return Ok(None);
                 }
             };
-            let next = self.segments.get(at + 1).map(|(next, _)| *next);
-            let end = End { offset: walk.found.next_offset, file_pos: walk.found.valid_end };
+            let next = self.segments.get(index + 1).map(|(next, _)| *next);
+            let end = SegmentEnd { offset: scan_segment.scan.next_offset, file_pos: scan_segment.scan.valid_end };
             // It does not matter here whether intact batches follow the corruption.
-            let Ok(found) = self
-                .judge()
-                .look_at(walk.found.damage, end.offset, next, self.is_walked(at), || Ok::<_, Infallible>(false));
+            let Ok(found) = self.judge().classify(
+                scan_segment.scan.damage,
+                end.offset,
+                next,
+                self.is_scanned_by_recovery(index),
+                || Ok::<_, Infallible>(false),
+            );
             if let Some(batches) = batches.as_deref_mut() {
-                let planned = self.plan_drop(batches, at, &walk, found);
+                let planned = self.plan_drop(batches, index, &scan_segment, found);
                 if let Some(end) =
-                    planned.map_err(|error| self.refused("search for intact batches in", &path, error))?
+                    planned.map_err(|error| self.io_error("search for intact batches in", &path, error))?
                 {
-                    survey = Some(Survey { last: at, end, damage: None });
+                    scan_log = Some(LogScan { last_segment: index, end, damage: None });
                     continue;
                 }
             }
-            let damage = found.filter(|found| *found != Found::Short).map(|found| match (walk.found.damage, next) {
-                (None, Some(next)) => {
-                    (found, format!("the segment ends at offset {}, but the next one starts at {next}", end.offset))
-                }
-                (damage, _) => (found, damage.map(|damage| damage.to_string()).unwrap_or_default()),
-            });
-            self.remove_wrong_indexes(base, &walk)?;
+            let damage =
+                found.filter(|found| *found != DamageKind::Short).map(|found| match (scan_segment.scan.damage, next) {
+                    (None, Some(next)) => {
+                        (found, format!("the segment ends at offset {}, but the next one starts at {next}", end.offset))
+                    }
+                    (damage, _) => (found, damage.map(|damage| damage.to_string()).unwrap_or_default()),
+                });
+            self.remove_invalid_indexes(base, &scan_segment)?;
             let is_damaged = damage.is_some();
-            survey = Some(Survey { last: at, end, damage });
+            scan_log = Some(LogScan { last_segment: index, end, damage });
             if is_damaged {
                 break;
             }
         }
-        Ok(survey)
+        Ok(scan_log)
     }
 
     /// Plans to drop the unreadable batches of the segment at `index`. Returns the segment's end, or `None` if it needs
@@ -193,32 +202,36 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn plan_drop(
         &self,
         batches: &mut BatchRepair<'_>,
-        at: usize,
-        walk: &SegmentWalk,
-        found: Option<Found>,
-    ) -> io::Result<Option<End>> {
-        let (base, len) = self.segments.get(at).copied().unwrap_or_default();
-        let place = self.judge().place(walk.found.next_offset, at + 1 == self.segments.len());
+        index: usize,
+        scan_segment: &SegmentCheckResult,
+        found: Option<DamageKind>,
+    ) -> io::Result<Option<SegmentEnd>> {
+        let (base, len) = self.segments.get(index).copied().unwrap_or_default();
+        let location = self.judge().locate(scan_segment.scan.next_offset, index + 1 == self.segments.len());
         let is_damaged = match found {
-            None => walk.batch_findings.iter().any(|finding| finding.severity == Severity::Error),
-            Some(Found::Damaged) => true,
-            Some(found) if !self.is_walked(at) || !Judge::is_cut(found, place) => true,
+            None => scan_segment.batch_findings.iter().any(|finding| finding.severity == Severity::Error),
+            Some(DamageKind::Damaged) => true,
+            Some(found)
+                if !self.is_scanned_by_recovery(index) || !DamageClassifier::is_truncated_on_open(found, location) =>
+            {
+                true
+            }
             // Recovery removes a torn write by itself. But if intact batches follow, this is a corrupt length field and
             // not a torn write.
             Some(_) => {
-                let file = self.disk().open(&self.segment_path(at), OpenMode::Read)?;
-                let range = walk.found.valid_end..FilePos::try_from(len).unwrap_or(FilePos::MAX);
-                holds_batch_behind(&*file, range, base, walk.found.next_offset)?
+                let file = self.disk().open(&self.segment_path(index), OpenMode::Read)?;
+                let range = scan_segment.scan.valid_end..FilePos::try_from(len).unwrap_or(FilePos::MAX);
+                has_batch_after(&*file, range, base, scan_segment.scan.next_offset)?
             }
         };
-        if is_damaged { batches.plan(at, self.repairing.options.accept_loss) } else { Ok(None) }
+        if is_damaged { batches.plan(index, self.context.options.accept_loss) } else { Ok(None) }
     }
 
     /// Returns the records that a truncation at `end` removes, estimating the log end from the checkpoint and the scan.
-    fn lost_from(&self, end: Offset, survey: &Survey) -> Option<LostRecords> {
-        let known_end = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_end).max(survey.end.offset);
+    fn records_lost_from(&self, end: Offset, scan_log: &LogScan) -> Option<LostRecords> {
+        let known_end = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_end).max(scan_log.end.offset);
         let (base, len) = self.segments.last().copied().unwrap_or_default();
-        let is_known = survey.damage.is_none()
+        let is_known = scan_log.damage.is_none()
             || self.checkpoint.is_some_and(|known| (known.active_base, u64::from(known.active_size)) == (base, len));
         // Where the checkpoint does not give the log end, assume at most one record per byte.
         let log_end = if is_known { known_end } else { known_end.max(base).saturating_add_unsigned(len) };
@@ -229,120 +242,125 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     /// Checks one segment. Unless this is a dry run, it first drops the cached pages, because after a failed sync they
     /// may differ from the device.
-    fn walk(&self, base: Offset, len: FilePos) -> io::Result<SegmentWalk> {
+    fn scan_segment(&self, base: Offset, len: FilePos) -> io::Result<SegmentCheckResult> {
         let disk = self.disk();
         let path = segment_path(&self.dir, base, SegmentFile::Log);
         let file = disk.open(&path, OpenMode::Read)?;
-        if !self.repairing.options.dry_run {
+        if !self.context.options.dry_run {
             file.sync(SyncPoint::Repair)?;
             file.drop_cache()?;
         }
-        let place = WalkPlace {
+        let check_context = SegmentCheckContext {
             disk,
             dir: &self.dir,
             base,
             len,
             gaps_below: self.judge().gaps_below(),
             epochs: &LeaderEpochs::default(),
-            complete: false,
+            is_sealed: false,
         };
-        walk_segment(&*file, &place)
+        check_segment(&*file, &check_context)
     }
 
-    fn judge(&self) -> Judge {
-        Judge(self.checkpoint)
+    fn judge(&self) -> DamageClassifier {
+        DamageClassifier(self.checkpoint)
     }
 
     /// Returns whether recovery would scan the segment at `index` on the next open.
-    fn is_walked(&self, at: usize) -> bool {
-        self.judge().first_walked(self.segments.iter().map(|(base, _)| *base)) <= at
+    fn is_scanned_by_recovery(&self, index: usize) -> bool {
+        self.judge().first_scanned_index(self.segments.iter().map(|(base, _)| *base)) <= index
     }
 
-    fn remove_wrong_indexes(&mut self, base: Offset, walk: &SegmentWalk) -> Result<()> {
-        let Some(finding) = walk.index_findings.iter().find(|finding| finding.severity > Severity::Note) else {
+    fn remove_invalid_indexes(&mut self, base: Offset, scan_segment: &SegmentCheckResult) -> Result<()> {
+        let Some(finding) = scan_segment.index_findings.iter().find(|finding| finding.severity > Severity::Note) else {
             return Ok(());
         };
         let what = format!("{}: both indexes of the segment are removed, and will be rebuilt", finding.what);
-        if self.step(&finding.file, what)? {
-            self.log_dir().remove_indexes(base).map_err(|error| self.refused("remove", &finding.file, error))?;
+        if self.begin_step(&finding.file, what)? {
+            self.log_dir().remove_indexes(base).map_err(|error| self.io_error("remove", &finding.file, error))?;
         }
         Ok(())
     }
 
     /// Decides how to repair the log. Returns `None` if the options do not allow the necessary repair. A requested
     /// truncation takes precedence, and also removes any corruption after it.
-    fn plan(&mut self, survey: &Survey) -> Result<Option<Plan>> {
-        if let Some(cut) = self.plan_truncation(survey)? {
-            return Ok(self.plan_start(survey, cut, true));
+    fn plan(&mut self, scan_log: &LogScan) -> Result<Option<RepairPlan>> {
+        if let Some(cut) = self.plan_truncation(scan_log)? {
+            return Ok(self.check_against_checkpoint(scan_log, cut, true));
         }
-        let truncated = self.has_truncated(survey)?;
-        Ok(self.plan_end(survey).and_then(|plan| self.plan_start(survey, plan, truncated)))
+        let truncated = self.has_truncated(scan_log)?;
+        Ok(self.plan_end(scan_log).and_then(|plan| self.check_against_checkpoint(scan_log, plan, truncated)))
     }
 
-    fn plan_end(&mut self, survey: &Survey) -> Option<Plan> {
-        let Some((found, damage)) = &survey.damage else { return Some(Plan::Keep) };
-        let place = self.judge().place(survey.end.offset, survey.last + 1 == self.segments.len());
-        if self.is_walked(survey.last) && Judge::is_cut(*found, place) {
-            return Some(Plan::Keep); // recovery truncates it on the next open
+    fn plan_end(&mut self, scan_log: &LogScan) -> Option<RepairPlan> {
+        let Some((found, damage)) = &scan_log.damage else { return Some(RepairPlan::Keep) };
+        let location = self.judge().locate(scan_log.end.offset, scan_log.last_segment + 1 == self.segments.len());
+        if self.is_scanned_by_recovery(scan_log.last_segment)
+            && DamageClassifier::is_truncated_on_open(*found, location)
+        {
+            return Some(RepairPlan::Keep); // recovery truncates it on the next open
         }
-        let why = format!("{damage}, at byte {} and offset {}", survey.end.file_pos, survey.end.offset);
-        if self.repairing.options.cut_damage {
-            return Some(Plan::Cut { segment: survey.last, end: survey.end, why });
+        let reason = format!("{damage}, at byte {} and offset {}", scan_log.end.file_pos, scan_log.end.offset);
+        if self.context.options.cut_damage {
+            return Some(RepairPlan::Truncate { segment: scan_log.last_segment, end: scan_log.end, reason });
         }
-        let path = self.segment_path(survey.last);
-        let keeping = match found {
-            Found::Gap => {
+        let path = self.segment_path(scan_log.last_segment);
+        let advice = match found {
+            DamageKind::Gap => {
                 "to keep all other records, use the option to drop damaged batches together with the option to \
                  accept the loss"
             }
             _ => "to keep all other records, use the option to drop damaged batches",
         };
-        self.leave(&path, &format!("{why}; {keeping}; to truncate the log there, use the option to cut at damage"));
+        self.record_unrepaired(
+            &path,
+            &format!("{reason}; {advice}; to truncate the log there, use the option to cut at damage"),
+        );
         None
     }
 
     /// Returns whether an interrupted earlier run has already truncated the log as this run requests.
-    fn has_truncated(&self, survey: &Survey) -> Result<bool> {
-        let end = survey.end.offset;
-        if survey.damage.is_some() || self.asked_end().is_none_or(|offset| offset < end) {
+    fn has_truncated(&self, scan_log: &LogScan) -> Result<bool> {
+        let end = scan_log.end.offset;
+        if scan_log.damage.is_some() || self.requested_end().is_none_or(|offset| offset < end) {
             return Ok(false);
         }
-        let cut = self.log_dir().has_cut_at(end);
-        cut.map_err(|error| self.refused("read the leader epochs of", &self.dir, error))
+        let cut = self.log_dir().was_truncated_at(end);
+        cut.map_err(|error| self.io_error("read the leader epochs of", &self.dir, error))
     }
 
     /// Returns the lowest offset at which the options request a truncation of this partition.
-    fn asked_end(&self) -> Option<Offset> {
-        let asked = self.repairing.options.truncate_to.iter().filter(|(name, _)| *name == self.name);
-        asked.map(|(_, offset)| *offset).min()
+    fn requested_end(&self) -> Option<Offset> {
+        let requested = self.context.options.truncate_to.iter().filter(|(name, _)| *name == self.name);
+        requested.map(|(_, offset)| *offset).min()
     }
 
     /// Plans the truncation that the options request, if it would remove anything.
-    fn plan_truncation(&self, survey: &Survey) -> Result<Option<Plan>> {
-        let end = survey.end.offset;
-        let is_before = |offset: &Offset| *offset < end || (*offset == end && survey.damage.is_some());
-        let Some(offset) = self.asked_end().filter(is_before) else { return Ok(None) };
-        let why = format!("truncation at offset {offset} was requested");
-        let walked = self.segments.get(..=survey.last).unwrap_or_default();
+    fn plan_truncation(&self, scan_log: &LogScan) -> Result<Option<RepairPlan>> {
+        let end = scan_log.end.offset;
+        let is_before = |offset: &Offset| *offset < end || (*offset == end && scan_log.damage.is_some());
+        let Some(offset) = self.requested_end().filter(is_before) else { return Ok(None) };
+        let reason = format!("truncation at offset {offset} was requested");
+        let walked = self.segments.get(..=scan_log.last_segment).unwrap_or_default();
         let Some(segment) = walked.partition_point(|(base, _)| *base <= offset).checked_sub(1) else {
-            return Ok(Some(Plan::Restart { offset, why }));
+            return Ok(Some(RepairPlan::Reset { offset, reason }));
         };
         let path = self.segment_path(segment);
-        let end = self.end_before(segment, offset).map_err(|error| self.refused("read the segment", &path, error))?;
-        Ok(Some(Plan::Cut { segment, end, why }))
+        let end = self.batch_start(segment, offset).map_err(|error| self.io_error("read the segment", &path, error))?;
+        Ok(Some(RepairPlan::Truncate { segment, end, reason }))
     }
 
     /// Returns the start of the batch that contains `offset`, which must lie in the valid prefix of the segment at
     /// index `segment`.
-    fn end_before(&self, segment: usize, offset: Offset) -> io::Result<End> {
+    fn batch_start(&self, segment: usize, offset: Offset) -> io::Result<SegmentEnd> {
         let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
         let file = self.disk().open(&segment_path(&self.dir, base, SegmentFile::Log), OpenMode::Read)?;
         let offsets = ScanOffsets { base, from: base, gaps_below: self.judge().gaps_below() };
-        let mut end = End { offset: base, file_pos: 0 };
+        let mut end = SegmentEnd { offset: base, file_pos: 0 };
         let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
         scan(&*file, range, offsets, |file_pos, batch| {
             if batch.next_offset() <= offset {
-                end = End { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
+                end = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
             }
         })?;
         Ok(end)
@@ -350,14 +368,19 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     /// Checks the log's first segment and planned end against its checkpoint, and returns the plan to execute, or
     /// `None` if the options do not accept the loss. `truncated` is whether the log ends at a requested truncation.
-    fn plan_start(&mut self, survey: &Survey, plan: Plan, truncated: bool) -> Option<Plan> {
+    fn check_against_checkpoint(
+        &mut self,
+        scan_log: &LogScan,
+        plan: RepairPlan,
+        truncated: bool,
+    ) -> Option<RepairPlan> {
         let Some(checkpoint) = self.checkpoint else { return Some(plan) };
         let first_base = self.segments.first().map_or(0, |(base, _)| *base);
-        let accepts = self.repairing.options.accept_loss;
+        let accepts = self.context.options.accept_loss;
         let (end, may_end_early) = match &plan {
-            Plan::Keep => (survey.end.offset, accepts || truncated || self.repairing.options.cut_damage),
-            Plan::Cut { end, .. } => (end.offset, true),
-            Plan::Restart { .. } => return Some(plan),
+            RepairPlan::Keep => (scan_log.end.offset, accepts || truncated || self.context.options.cut_damage),
+            RepairPlan::Truncate { end, .. } => (end.offset, true),
+            RepairPlan::Reset { .. } => return Some(plan),
         };
         let file = self.dir.join(CHECKPOINT_FILE);
         if end < checkpoint.recovery_point.max(checkpoint.log_start) && !may_end_early {
@@ -366,7 +389,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                  the missing records, use the option to accept the loss",
                 checkpoint.recovery_point.max(checkpoint.log_start)
             );
-            self.leave(&file, &what);
+            self.record_unrepaired(&file, &what);
             return None;
         }
         if checkpoint.log_start < first_base && !accepts {
@@ -375,39 +398,39 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                  to {first_base}, use the option to accept the loss",
                 checkpoint.log_start
             );
-            self.leave(&file, &what);
+            self.record_unrepaired(&file, &what);
             return None;
         }
         if end < checkpoint.log_start && !truncated {
-            let why = format!("the log ends at offset {end}, below its log start {}", checkpoint.log_start);
-            return Some(Plan::Restart { offset: checkpoint.log_start, why });
+            let reason = format!("the log ends at offset {end}, below its log start {}", checkpoint.log_start);
+            return Some(RepairPlan::Reset { offset: checkpoint.log_start, reason });
         }
         Some(plan)
     }
 
-    fn carry_out(&mut self, survey: &Survey, plan: Plan) -> Result<()> {
+    fn execute(&mut self, scan_log: &LogScan, plan: RepairPlan) -> Result<()> {
         match plan {
-            Plan::Keep => self.correct_checkpoint(survey),
-            Plan::Restart { offset, why } => self.restart(offset, &why),
-            Plan::Cut { segment, end, why } => {
+            RepairPlan::Keep => self.correct_checkpoint(scan_log),
+            RepairPlan::Reset { offset, reason } => self.reset_log(offset, &reason),
+            RepairPlan::Truncate { segment, end, reason } => {
                 let path = self.segment_path(segment);
-                let lost = self.lost_from(end.offset, survey);
+                let lost = self.records_lost_from(end.offset, scan_log);
                 let what = format!(
-                    "{why}: the log is truncated to offset {}, the removed data is kept in .corrupt files, and \
+                    "{reason}: the log is truncated to offset {}, the removed data is kept in .corrupt files, and \
                      a new leader epoch starts{}",
                     end.offset,
                     lost.as_ref().map(|lost| format!("; {lost}")).unwrap_or_default()
                 );
-                self.repairing.lose(lost);
-                if !self.step(&path, what)? {
+                self.context.record_loss(lost);
+                if !self.begin_step(&path, what)? {
                     return Ok(());
                 }
                 let checkpoint = self.new_checkpoint(segment, end);
                 let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
-                let behind = self.segments.get(segment + 1..).unwrap_or_default();
+                let later_segments = self.segments.get(segment + 1..).unwrap_or_default();
                 self.log_dir()
-                    .cut(base, len, end, behind, checkpoint)
-                    .map_err(|error| self.refused("truncate", &path, error))
+                    .truncate(base, len, end, later_segments, checkpoint)
+                    .map_err(|error| self.io_error("truncate", &path, error))
             }
         }
     }
@@ -416,7 +439,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     ///
     /// A log without a checkpoint was imported, so it may have offset gaps anywhere. As when such a log is opened, gaps
     /// are then allowed up to its current end.
-    fn new_checkpoint(&self, segment: usize, end: End) -> Checkpoint {
+    fn new_checkpoint(&self, segment: usize, end: SegmentEnd) -> Checkpoint {
         let first_base = self.segments.first().map_or(0, |(base, _)| *base);
         let log_start = self.checkpoint.map_or(first_base, |checkpoint| checkpoint.log_start.max(first_base));
         Checkpoint {
@@ -431,10 +454,10 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     }
 
     /// Rewrites the checkpoint if it is corrupt, or if it refers to offsets that the segments no longer contain.
-    fn correct_checkpoint(&mut self, survey: &Survey) -> Result<()> {
+    fn correct_checkpoint(&mut self, scan_log: &LogScan) -> Result<()> {
         let path = self.dir.join(CHECKPOINT_FILE);
-        let wanted = self.new_checkpoint(survey.last, survey.end);
-        let end = wanted.log_end;
+        let corrected = self.new_checkpoint(scan_log.last_segment, scan_log.end);
+        let end = corrected.log_end;
         let (what, lost_end) = match self.checkpoint {
             Some(old) if end < old.recovery_point.max(old.log_start) => {
                 let what = format!(
@@ -444,33 +467,33 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                 );
                 (what, true)
             }
-            Some(old) if old.log_start < wanted.log_start => {
-                (format!("the log start moves to {} from {}", wanted.log_start, old.log_start), false)
+            Some(old) if old.log_start < corrected.log_start => {
+                (format!("the log start moves to {} from {}", corrected.log_start, old.log_start), false)
             }
             _ => match self.damaged_checkpoint {
-                Some(what) => (format!("{what}; rewritten for offsets {} to {end}", wanted.log_start), false),
+                Some(what) => (format!("{what}; rewritten for offsets {} to {end}", corrected.log_start), false),
                 None => return Ok(()),
             },
         };
-        if !self.step(&path, what)? {
+        if !self.begin_step(&path, what)? {
             return Ok(());
         }
         let log_dir = self.log_dir();
-        let raised = if lost_end { log_dir.raise_epoch(end) } else { Ok(()) };
+        let raised = if lost_end { log_dir.increment_epoch(end) } else { Ok(()) };
         raised
-            .and_then(|()| wanted.store(log_dir.disk, log_dir.dir))
-            .map_err(|error| self.refused("write", &path, error))
+            .and_then(|()| corrected.store(log_dir.disk, log_dir.dir))
+            .map_err(|error| self.io_error("write", &path, error))
     }
 
-    fn restart(&mut self, offset: Offset, why: &str) -> Result<()> {
+    fn reset_log(&mut self, offset: Offset, reason: &str) -> Result<()> {
         let dir = self.dir.clone();
         let what = format!(
-            "{why}: the log is reset to an empty log at offset {offset}; its segments are kept as .corrupt files"
+            "{reason}: the log is reset to an empty log at offset {offset}; its segments are kept as .corrupt files"
         );
-        if self.step(&dir, what)? {
+        if self.begin_step(&dir, what)? {
             self.log_dir()
-                .restart(offset, &self.segments)
-                .map_err(|error| self.refused("reset the log in", &dir, error))?;
+                .reset(offset, &self.segments)
+                .map_err(|error| self.io_error("reset the log in", &dir, error))?;
         }
         Ok(())
     }
@@ -484,15 +507,15 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         LogDir { disk: self.disk(), dir: &self.dir }
     }
 
-    fn step(&mut self, file: &Path, what: String) -> Result<bool> {
-        self.repairing.step(Some(&self.name), file, what)
+    fn begin_step(&mut self, file: &Path, what: String) -> Result<bool> {
+        self.context.begin_step(Some(&self.name), file, what)
     }
 
-    fn leave(&mut self, file: &Path, what: &str) {
-        self.repairing.leave(Some(&self.name), file, what);
+    fn record_unrepaired(&mut self, file: &Path, what: &str) {
+        self.context.record_unrepaired(Some(&self.name), file, what);
     }
 
-    fn refused(&self, operation: &'static str, path: &Path, error: io::Error) -> Error {
+    fn io_error(&self, operation: &'static str, path: &Path, error: io::Error) -> Error {
         Error::io(operation, path, error).in_partition(&self.name)
     }
 }

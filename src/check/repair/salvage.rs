@@ -2,8 +2,8 @@
 //!
 //! A valid checksum is not enough to keep a batch, for two reasons:
 //!
-//! - A record can contain a batch. [`Salvage::chains`] separates the segment's own batches from embedded ones.
-//! - No checksum covers the base offset. [`Salvage::order`] drops batches whose offsets contradict their neighbours'.
+//! - A record can contain a batch. [`SegmentSalvage::chains`] separates the segment's own batches from embedded ones.
+//! - No checksum covers the base offset. [`SegmentSalvage::remove_contradictions`] drops batches whose offsets contradict their neighbours'.
 //!
 //! A batch that remains in doubt is dropped. Its bytes are kept in a `.corrupt` file, whereas the delivery of a wrong
 //! record could not be undone.
@@ -13,13 +13,13 @@ use std::io;
 use std::ops::{ControlFlow, Range};
 
 use super::embedded::enclosing_record_end;
-use crate::record::{BatchHeader, HEADER_LEN, Inflater, Malformed};
-use crate::segment::{End, ScanOffsets, data_end, find_batch_behind, scan_until};
+use crate::record::{BatchHeader, Decompressor, HEADER_LEN, Malformed};
+use crate::segment::{ScanOffsets, SegmentEnd, data_end, find_batch_after, scan_until};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset};
 
 /// The search for intact batches in one corrupt segment, with the evidence that other files provide.
-pub(super) struct Salvage<'a> {
+pub(super) struct SegmentSalvage<'a> {
     pub(super) file: &'a dyn DiskFile,
     pub(super) base: Offset,
     pub(super) len: FilePos,
@@ -33,31 +33,31 @@ pub(super) struct Salvage<'a> {
 
 /// Intact batches that are adjacent in the file and have consecutive offsets.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Run {
-    pub(super) start: End,
-    pub(super) end: End,
+pub(super) struct BatchRun {
+    pub(super) start: SegmentEnd,
+    pub(super) end: SegmentEnd,
     /// Whether something other than a single base offset field supports the run's offsets.
     is_confirmed: bool,
 }
 
-impl Run {
+impl BatchRun {
     fn len(&self) -> FilePos {
         self.end.file_pos - self.start.file_pos
     }
 }
 
 /// Batches with valid checksums that are adjacent in the file, whatever their offsets.
-struct Chain {
+struct BatchChain {
     bytes: Range<FilePos>,
-    runs: Vec<Run>,
+    runs: Vec<BatchRun>,
     /// Whether the chain is known not to be embedded in a record.
     is_anchored: bool,
 }
 
-impl Salvage<'_> {
+impl SegmentSalvage<'_> {
     /// Returns the batches to keep, ordered by position and by offset.
-    pub(super) fn runs(&self) -> io::Result<Vec<Run>> {
-        let mut kept: Vec<Chain> = Vec::new();
+    pub(super) fn runs(&self) -> io::Result<Vec<BatchRun>> {
+        let mut kept: Vec<BatchChain> = Vec::new();
         let chains = self.chains()?;
         // Iterate backwards, so that each chain is checked against the nearest later chain that is kept.
         for chain in chains.into_iter().rev() {
@@ -66,18 +66,18 @@ impl Salvage<'_> {
             }
         }
         let runs = kept.into_iter().rev().flat_map(|chain| chain.runs);
-        Ok(self.order(&runs.filter(|run| self.is_within_segment(run)).collect::<Vec<_>>()))
+        Ok(self.remove_contradictions(&runs.filter(|run| self.is_within_segment(run)).collect::<Vec<_>>()))
     }
 
     /// Finds all chains, except those that lie in a record whose framing is intact.
-    fn chains(&self) -> io::Result<Vec<Chain>> {
-        let mut chains = vec![Chain { is_anchored: true, ..self.chain_at(0)? }];
+    fn chains(&self) -> io::Result<Vec<BatchChain>> {
+        let mut chains = vec![BatchChain { is_anchored: true, ..self.chain_at(0)? }];
         let mut damage = chains.last().map_or(0, |chain| chain.bytes.end);
         while damage < self.len {
             let framed = self.batch_after_damaged_one(damage)?;
             let found = match framed {
                 Some(start) => Some(start),
-                None => find_batch_behind(self.file, damage..self.len, self.base, self.base)?,
+                None => find_batch_after(self.file, damage..self.len, self.base, self.base)?,
             };
             let Some(start) = found else { break };
             let mut chain = self.chain_at(start)?;
@@ -101,16 +101,16 @@ impl Salvage<'_> {
     /// Returns the position after the damaged batch at `file_pos`, if both its length and its offsets lead to a batch there.
     fn batch_after_damaged_one(&self, file_pos: FilePos) -> io::Result<Option<FilePos>> {
         let header = self.header_at(file_pos)?;
-        let Some(end) = announced_end(file_pos, &header).filter(|end| end.file_pos < self.len) else { return Ok(None) };
+        let Some(end) = claimed_end(file_pos, &header).filter(|end| end.file_pos < self.len) else { return Ok(None) };
         let offsets = ScanOffsets { base: self.base, from: end.offset, gaps_below: 0 };
         let found = scan_until(self.file, end.file_pos..self.len, offsets, |_, _| ControlFlow::Break(()))?;
         Ok((found.batches > 0).then_some(end.file_pos))
     }
 
     /// Reads the chain that starts at `start`. A batch with malformed records continues the chain, but is in no run.
-    fn chain_at(&self, start: FilePos) -> io::Result<Chain> {
-        let mut chain = Chain { bytes: start..start, runs: Vec::new(), is_anchored: false };
-        let mut inflater = Inflater::default();
+    fn chain_at(&self, start: FilePos) -> io::Result<BatchChain> {
+        let mut chain = BatchChain { bytes: start..start, runs: Vec::new(), is_anchored: false };
+        let mut inflater = Decompressor::default();
         loop {
             // A scan stops where offsets go backwards, so it is restarted with the base offset that the header claims.
             let from = self.header_at(chain.bytes.end)?.base_offset();
@@ -120,13 +120,15 @@ impl Salvage<'_> {
                 chain.is_anchored |= is_indexed;
                 let records = batch.for_each_record(&mut inflater, |_| ControlFlow::<()>::Continue(()));
                 if matches!(records, Ok(_) | Err(Malformed::UnsupportedCompression(_))) {
-                    let start = End { offset: batch.base_offset(), file_pos };
-                    let end = End { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
+                    let start = SegmentEnd { offset: batch.base_offset(), file_pos };
+                    let end = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
                     match chain.runs.last_mut().filter(|run| run.end == start) {
                         Some(run) => (run.end, run.is_confirmed) = (end, true),
-                        None => {
-                            chain.runs.push(Run { start, end, is_confirmed: is_indexed || self.is_at_edge(start, end) })
-                        }
+                        None => chain.runs.push(BatchRun {
+                            start,
+                            end,
+                            is_confirmed: is_indexed || self.is_at_edge(start, end),
+                        }),
                     }
                 }
                 ControlFlow::Continue(())
@@ -140,13 +142,14 @@ impl Salvage<'_> {
     }
 
     /// Returns whether a batch is the first or the last one of the segment, by both its file position and its offsets.
-    fn is_at_edge(&self, start: End, end: End) -> bool {
-        start == End { offset: self.base, file_pos: 0 } || (end.file_pos == self.len && Some(end.offset) == self.limit)
+    fn is_at_edge(&self, start: SegmentEnd, end: SegmentEnd) -> bool {
+        start == SegmentEnd { offset: self.base, file_pos: 0 }
+            || (end.file_pos == self.len && Some(end.offset) == self.limit)
     }
 
     /// Returns whether the bytes after `chain` are the remains of the segment's next batch, and not the rest of an
     /// enclosing record.
-    fn precedes_damaged_batch(&self, chain: &Chain, next: Option<&Chain>) -> io::Result<bool> {
+    fn precedes_damaged_batch(&self, chain: &BatchChain, next: Option<&BatchChain>) -> io::Result<bool> {
         let Some(end) = chain.runs.last().map(|run| run.end.offset) else { return Ok(false) };
         let next_start =
             next.and_then(|next| next.runs.first()).filter(|run| run.is_confirmed).map(|run| run.start.offset);
@@ -164,19 +167,19 @@ impl Salvage<'_> {
         Ok(header.base_offset() == end || is_zeroed || is_framed || is_too_long_to_embed)
     }
 
-    fn is_within_segment(&self, run: &Run) -> bool {
+    fn is_within_segment(&self, run: &BatchRun) -> bool {
         let limit = self.limit.unwrap_or(Offset::MAX).min(self.base.saturating_add(Offset::from(i32::MAX)));
         let starts_late = run.start.file_pos == 0 && self.base < run.start.offset && self.gaps_below <= self.base;
         self.base <= run.start.offset && run.end.offset <= limit && (run.is_confirmed || !starts_late)
     }
 
     /// Removes runs until the offsets of the remaining ones increase.
-    fn order(&self, runs: &[Run]) -> Vec<Run> {
-        let mut kept: Vec<Run> = Vec::new();
-        'runs: for (at, run) in runs.iter().enumerate() {
+    fn remove_contradictions(&self, runs: &[BatchRun]) -> Vec<BatchRun> {
+        let mut kept: Vec<BatchRun> = Vec::new();
+        'runs: for (index, run) in runs.iter().enumerate() {
             while let Some(last) = kept.last().filter(|last| self.contradict(last, run)) {
                 let before = kept.iter().rev().nth(1).map_or(self.base, |before| before.end.offset);
-                let after = runs.get(at + 1).map_or(Offset::MAX, |after| after.start.offset);
+                let after = runs.get(index + 1).map_or(Offset::MAX, |after| after.start.offset);
                 let (keeps_last, keeps_run) = match (last.is_confirmed, run.is_confirmed) {
                     (true, true) => (last.len() >= run.len(), last.len() < run.len()),
                     (false, false) => {
@@ -199,7 +202,7 @@ impl Salvage<'_> {
     }
 
     /// Returns whether the offsets of two runs contradict each other, so that one of them must be wrong.
-    fn contradict(&self, first: &Run, second: &Run) -> bool {
+    fn contradict(&self, first: &BatchRun, second: &BatchRun) -> bool {
         let skips_offsets = first.end.file_pos == second.start.file_pos
             && first.end.offset < second.start.offset
             && self.gaps_below <= first.end.offset;
@@ -207,7 +210,7 @@ impl Salvage<'_> {
     }
 
     /// Returns an upper estimate for the end of the offsets in the unreadable bytes from `start` to the end of the file.
-    pub(super) fn estimate_end(&self, mut start: End) -> io::Result<Offset> {
+    pub(super) fn estimate_end(&self, mut start: SegmentEnd) -> io::Result<Offset> {
         let data_end = data_end(self.file, start.file_pos, self.len)?;
         while start.file_pos < data_end {
             let header = self.header_at(start.file_pos)?;
@@ -217,8 +220,10 @@ impl Salvage<'_> {
                 // Without a header, allow one record per byte.
                 return Ok(start.offset.saturating_add(Offset::from(data_end - start.file_pos)));
             }
-            start =
-                End { offset: start.offset.saturating_add(count), file_pos: end.min(u64::from(self.len)) as FilePos };
+            start = SegmentEnd {
+                offset: start.offset.saturating_add(count),
+                file_pos: end.min(u64::from(self.len)) as FilePos,
+            };
         }
         Ok(start.offset)
     }
@@ -227,7 +232,7 @@ impl Salvage<'_> {
     pub(super) fn header_at(&self, file_pos: FilePos) -> io::Result<BatchHeader> {
         let mut bytes = [0; HEADER_LEN];
         self.file.read_at(&mut bytes, u64::from(file_pos))?;
-        BatchHeader::of_whole(&bytes).copied().ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        BatchHeader::from_prefix_unchecked(&bytes).copied().ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 }
 
@@ -235,8 +240,8 @@ impl Salvage<'_> {
 const EMBEDDED_MAX: usize = 2 << 20;
 
 /// Returns the end of the batch according to the unvalidated header at `file_pos`.
-fn announced_end(file_pos: FilePos, header: &BatchHeader) -> Option<End> {
+fn claimed_end(file_pos: FilePos, header: &BatchHeader) -> Option<SegmentEnd> {
     let offset = header.base_offset().checked_add(Offset::from(header.last_offset_delta()) + 1)?;
     let size = FilePos::try_from(header.size()).ok().filter(|size| *size >= HEADER_LEN as FilePos)?;
-    Some(End { offset, file_pos: file_pos.checked_add(size)? })
+    Some(SegmentEnd { offset, file_pos: file_pos.checked_add(size)? })
 }

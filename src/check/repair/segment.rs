@@ -11,20 +11,20 @@ use std::io;
 use std::ops::Range;
 
 use super::log_dir::LogDir;
-use super::lost_markers::{AbortedIndex, Marker};
-use super::salvage::Salvage;
-use crate::log::{Judge, LeaderEpochs, keep_end};
+use super::lost_markers::{AbortedIndex, RestoredMarker};
+use super::salvage::SegmentSalvage;
+use crate::log::{DamageClassifier, LeaderEpochs, quarantine_range};
 use crate::record::{BatchBuilder, BatchFields, Compression, HEADER_LEN};
-use crate::segment::{Damage, End, ScanOffsets, SegmentFile, scan, segment_path};
-use crate::sys::{DiskFile, OpenMode, SEGMENT_BESIDE, SyncPoint};
+use crate::segment::{Damage, ScanOffsets, SegmentEnd, SegmentFile, scan, segment_path};
+use crate::sys::{DiskFile, OpenMode, SEGMENT_TEMPORARY, SyncPoint};
 use crate::types::{FilePos, Offset};
 
 /// Number of bytes copied per write.
-const PIECE: FilePos = 256 * 1024;
+const CHUNK_LEN: FilePos = 256 * 1024;
 
 /// An unreadable range of a segment, which the repair replaces.
 #[derive(Debug)]
-pub(super) struct Hole {
+pub(super) struct SegmentHole {
     /// The range in the file. It is empty if the batches are missing entirely.
     pub(super) bytes: Range<FilePos>,
     /// The lost offsets. The range is empty if the bytes are garbage between consecutive batches.
@@ -32,7 +32,7 @@ pub(super) struct Hole {
     /// Whether each of the offsets is known to have had a record.
     pub(super) is_exact: bool,
     /// The transaction markers to write into the hole, sorted by offset.
-    pub(super) markers: Vec<Marker>,
+    pub(super) markers: Vec<RestoredMarker>,
 }
 
 /// The planned rewrite of one segment.
@@ -41,33 +41,38 @@ pub(super) struct SegmentRepair {
     pub(super) base: Offset,
     pub(super) len: FilePos,
     /// The unreadable ranges, sorted by file position.
-    pub(super) holes: Vec<Hole>,
+    pub(super) holes: Vec<SegmentHole>,
     /// The end of the last batch that is kept or replaced, in the old file. Any bytes after it are left to recovery.
-    pub(super) end: End,
+    pub(super) end: SegmentEnd,
     /// The new index of aborted transactions, if it changes.
     pub(super) aborted: Option<AbortedIndex>,
 }
 
 impl SegmentRepair {
     /// Plans the rewrite of the segment in `salvage`. Returns `None` if the lost offsets do not fit into one segment.
-    pub(super) fn plan(salvage: &Salvage<'_>, judge: Judge) -> io::Result<Option<Self>> {
-        let Salvage { base, len, .. } = *salvage;
-        let mut repair =
-            SegmentRepair { base, len, holes: Vec::new(), end: End { offset: base, file_pos: 0 }, aborted: None };
+    pub(super) fn plan(salvage: &SegmentSalvage<'_>, judge: DamageClassifier) -> io::Result<Option<Self>> {
+        let SegmentSalvage { base, len, .. } = *salvage;
+        let mut repair = SegmentRepair {
+            base,
+            len,
+            holes: Vec::new(),
+            end: SegmentEnd { offset: base, file_pos: 0 },
+            aborted: None,
+        };
         for run in salvage.runs()? {
             repair.add_hole(run.start, salvage.gaps_below, true);
             repair.end = run.end;
         }
         if let Some(limit) = salvage.limit {
-            repair.add_hole(End { offset: limit, file_pos: len }, salvage.gaps_below, true);
+            repair.add_hole(SegmentEnd { offset: limit, file_pos: len }, salvage.gaps_below, true);
         } else {
             let offsets = ScanOffsets { base, from: repair.end.offset, gaps_below: 0 };
             let tail = scan(salvage.file, repair.end.file_pos..len, offsets, |_, _| {})?;
             let is_corrupt = tail.batches > 0 || matches!(tail.damage, Some(Damage::Malformed(_)));
             // An incomplete write past the recovery point is not damage.
-            if is_corrupt || repair.end.offset < judge.vouched_for() {
-                let offset = salvage.estimate_end(repair.end)?.max(judge.vouched_for());
-                repair.add_hole(End { offset, file_pos: len }, salvage.gaps_below, false);
+            if is_corrupt || repair.end.offset < judge.guaranteed_end() {
+                let offset = salvage.estimate_end(repair.end)?.max(judge.guaranteed_end());
+                repair.add_hole(SegmentEnd { offset, file_pos: len }, salvage.gaps_below, false);
             }
         }
         let fits = repair.end.offset - base <= Offset::from(i32::MAX) + 1;
@@ -75,11 +80,16 @@ impl SegmentRepair {
     }
 
     /// Adds a hole for any bytes or offsets between the current end and `to`, and then moves the end to `to`.
-    fn add_hole(&mut self, to: End, gaps_below: Offset, is_end_known: bool) {
+    fn add_hole(&mut self, to: SegmentEnd, gaps_below: Offset, is_end_known: bool) {
         let (bytes, offsets) = (self.end.file_pos..to.file_pos, self.end.offset..to.offset);
         let is_compacted = offsets.start < gaps_below;
         if !bytes.is_empty() || (!offsets.is_empty() && !is_compacted) {
-            self.holes.push(Hole { bytes, offsets, is_exact: is_end_known && !is_compacted, markers: Vec::new() });
+            self.holes.push(SegmentHole {
+                bytes,
+                offsets,
+                is_exact: is_end_known && !is_compacted,
+                markers: Vec::new(),
+            });
             self.end = to;
         }
     }
@@ -87,20 +97,20 @@ impl SegmentRepair {
     /// Replaces the segment, and returns the end of its batches in the new file. Durable when it returns.
     ///
     /// It needs free space for a copy of the segment. After an error, the segment is either the old or the new one.
-    pub(super) fn apply(&self, log: LogDir<'_>) -> io::Result<End> {
-        let (path, beside) = (segment_path(log.dir, self.base, SegmentFile::Log), log.dir.join(SEGMENT_BESIDE));
-        let prepare = || -> io::Result<End> {
-            let (old, new) = (log.disk.open(&path, OpenMode::Read)?, log.disk.open(&beside, OpenMode::Create)?);
+    pub(super) fn apply(&self, log: LogDir<'_>) -> io::Result<SegmentEnd> {
+        let (path, temp_path) = (segment_path(log.dir, self.base, SegmentFile::Log), log.dir.join(SEGMENT_TEMPORARY));
+        let prepare = || -> io::Result<SegmentEnd> {
+            let (old, new) = (log.disk.open(&path, OpenMode::Read)?, log.disk.open(&temp_path, OpenMode::Create)?);
             let end = self.write(&*old, &*new, &LeaderEpochs::load(log.disk, log.dir)?.0)?;
             new.sync(SyncPoint::Repair)?;
             for hole in self.holes.iter().filter(|hole| !hole.bytes.is_empty()) {
-                keep_end(log.disk, &*old, &path, u64::from(hole.bytes.start)..u64::from(hole.bytes.end))?;
+                quarantine_range(log.disk, &*old, &path, u64::from(hole.bytes.start)..u64::from(hole.bytes.end))?;
             }
             self.aborted.as_ref().map_or(Ok(()), |aborted| aborted.store(log, self.base))?;
             Ok(end)
         };
-        let end = prepare().and_then(|end| log.disk.rename(&beside, &path).map(|()| end)).inspect_err(|_| {
-            let _ = log.disk.remove_file(&beside); // frees its space, since the disk may be full
+        let end = prepare().and_then(|end| log.disk.rename(&temp_path, &path).map(|()| end)).inspect_err(|_| {
+            let _ = log.disk.remove_file(&temp_path); // frees its space, since the disk may be full
         })?;
         // Remove the indexes only after the rename is durable, because a repeated repair of the old file needs them as
         // evidence.
@@ -109,29 +119,29 @@ impl SegmentRepair {
         Ok(end)
     }
 
-    fn write(&self, old: &dyn DiskFile, new: &dyn DiskFile, epochs: &LeaderEpochs) -> io::Result<End> {
+    fn write(&self, old: &dyn DiskFile, new: &dyn DiskFile, epochs: &LeaderEpochs) -> io::Result<SegmentEnd> {
         let (mut read, mut written) = (0, 0);
         for hole in &self.holes {
-            written = copy(old, read..hole.bytes.start, new, written)?;
+            written = copy_range(old, read..hole.bytes.start, new, written)?;
             let batches = hole.replacement(epochs)?;
             new.write_at(&batches, written)?;
             (read, written) = (hole.bytes.end, written + batches.len() as u64);
         }
-        let end = copy(old, read..self.end.file_pos, new, written)?;
-        if copy(old, self.end.file_pos..self.len, new, end)? > i32::MAX as u64 {
+        let end = copy_range(old, read..self.end.file_pos, new, written)?;
+        if copy_range(old, self.end.file_pos..self.len, new, end)? > i32::MAX as u64 {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        Ok(End { offset: self.end.offset, file_pos: end as FilePos })
+        Ok(SegmentEnd { offset: self.end.offset, file_pos: end as FilePos })
     }
 }
 
-impl Hole {
+impl SegmentHole {
     /// Returns the batches that replace the hole: its markers, and empty batches for all other offsets.
     fn replacement(&self, epochs: &LeaderEpochs) -> io::Result<Vec<u8>> {
         let (mut bytes, mut next) = (Vec::with_capacity(HEADER_LEN), self.offsets.start);
         let fields = |base_offset| BatchFields {
             base_offset,
-            leader_epoch: epochs.at(base_offset).unwrap_or(0),
+            leader_epoch: epochs.epoch_at(base_offset).unwrap_or(0),
             ..BatchFields::default()
         };
         for marker in self.markers.iter().map(Some).chain([None]) {
@@ -141,7 +151,7 @@ impl Hole {
                 let mut empty = BatchBuilder::new();
                 empty.begin(BatchFields { last_offset_delta, ..fields(next) });
                 let empty = empty.finish(Compression::None, None);
-                bytes.extend_from_slice(empty.map_err(|why| io::Error::other(why.to_string()))?);
+                bytes.extend_from_slice(empty.map_err(|error| io::Error::other(error.to_string()))?);
             }
             if let Some(marker) = marker {
                 bytes.extend(marker.to_batch(fields(marker.offset))?);
@@ -153,15 +163,15 @@ impl Hole {
 }
 
 /// Copies a range of `from` to position `at` of `to`, and returns the position after it.
-fn copy(from: &dyn DiskFile, range: Range<FilePos>, to: &dyn DiskFile, mut at: u64) -> io::Result<u64> {
-    let mut piece = Vec::new();
-    for start in range.clone().step_by(PIECE as usize) {
-        piece.resize((range.end - start).min(PIECE) as usize, 0);
-        if from.read_at(&mut piece, u64::from(start))? < piece.len() {
+fn copy_range(from: &dyn DiskFile, range: Range<FilePos>, to: &dyn DiskFile, mut at: u64) -> io::Result<u64> {
+    let mut chunk = Vec::new();
+    for start in range.clone().step_by(CHUNK_LEN as usize) {
+        chunk.resize((range.end - start).min(CHUNK_LEN) as usize, 0);
+        if from.read_at(&mut chunk, u64::from(start))? < chunk.len() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        to.write_at(&piece, at)?;
-        at += piece.len() as u64;
+        to.write_at(&chunk, at)?;
+        at += chunk.len() as u64;
     }
     Ok(at)
 }

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use super::directory::Repairing;
-use crate::check::locked_directory::{ClosedDirectory, read_whole};
+use super::directory::RepairContext;
+use crate::check::locked_directory::{LockedDirectory, read_file};
 use crate::error::{Error, Result};
 use crate::sys::{SyncPoint, write_atomically};
 use crate::topic::{
     MAX_PARTITIONS, PARTITION_METADATA, TOPIC_FILE_EXTENSION, TopicFile, TopicState, count_partitions,
-    id_in_partition_metadata, read_text, read_topic_copy, settings_of_unknown,
+    id_in_partition_metadata, imported_topic_config, read_text, read_topic_copy,
 };
 use crate::types::TopicPartition;
 
@@ -21,17 +21,17 @@ const NAME_LEN_MAX: usize = 255;
 /// Otherwise, if the options allow it, it is rebuilt from the topic id and the count of its partitions, with the
 /// settings of an imported topic.
 pub(super) fn rebuild_topic_file(
-    repairing: &mut Repairing<'_>,
+    context: &mut RepairContext<'_>,
     topic: &str,
     partitions: &[TopicPartition],
 ) -> Result<()> {
-    let ClosedDirectory { path, disk, .. } = repairing.directory;
+    let LockedDirectory { path, disk, .. } = context.directory;
     let path = path.join(format!("{topic}{TOPIC_FILE_EXTENSION}"));
-    let content = read_whole(&**disk, &path).map_err(|error| Error::io("read the topic file", &path, error))?;
+    let content = read_file(&**disk, &path).map_err(|error| Error::io("read the topic file", &path, error))?;
     let text = String::from_utf8_lossy(&content);
     let Err(damage) = TopicFile::from_text(&text) else { return Ok(()) };
-    if let Some(version) = TopicFile::foreign_version(&text) {
-        repairing.leave(
+    if let Some(version) = TopicFile::unsupported_version(&text) {
+        context.record_unrepaired(
             None,
             &path,
             format!(
@@ -40,48 +40,52 @@ pub(super) fn rebuild_topic_file(
         );
         return Ok(());
     }
-    if let Some(file) = read_topic_copy(&**disk, &repairing.directory.path, topic) {
-        if repairing.step(None, &path, format!("{damage}: restored from its redundant copy"))? {
-            write(repairing.directory, &path, &file)?;
+    if let Some(file) = read_topic_copy(&**disk, &context.directory.path, topic) {
+        if context.begin_step(None, &path, format!("{damage}: restored from its redundant copy"))? {
+            write_topic_file(context.directory, &path, &file)?;
         }
         return Ok(());
     }
-    let own: Vec<_> = partitions.iter().filter(|partition| partition.topic() == topic).collect();
-    let there: Vec<_> = own.iter().map(|partition| partition.partition()).collect();
-    let (count, made) = count_partitions(&**disk, &repairing.directory.path, topic, &there);
+    let topic_partitions: Vec<_> = partitions.iter().filter(|partition| partition.topic() == topic).collect();
+    let existing: Vec<_> = topic_partitions.iter().map(|partition| partition.partition()).collect();
+    let (count, materialized) = count_partitions(&**disk, &context.directory.path, topic, &existing);
     if !(1..=MAX_PARTITIONS).contains(&count) {
-        repairing.leave(
+        context.record_unrepaired(
             None,
             &path,
             format!("{damage}, and the partition count cannot be determined from the partition directories"),
         );
         return Ok(());
     }
-    if !repairing.options.rebuild_topics {
-        repairing.leave(None, &path, format!("{damage}; to recreate the file, use the option to rebuild topics"));
+    if !context.options.rebuild_topics {
+        context.record_unrepaired(
+            None,
+            &path,
+            format!("{damage}; to recreate the file, use the option to rebuild topics"),
+        );
         return Ok(());
     }
     let what = format!("{damage}: rebuilt with {count} partitions, default settings and unlimited retention");
-    if !repairing.step(None, &path, what)? {
+    if !context.begin_step(None, &path, what)? {
         return Ok(());
     }
     let file = TopicFile {
         state: TopicState::Live,
-        id: find_id(repairing.directory, &own),
+        id: find_topic_id(context.directory, &topic_partitions),
         partitions: count,
-        made,
-        config: settings_of_unknown(topic),
+        materialized,
+        config: imported_topic_config(topic),
     };
-    keep(repairing.directory, topic, &content)?;
-    write(repairing.directory, &path, &file)
+    save_corrupt_file(context.directory, topic, &content)?;
+    write_topic_file(context.directory, &path, &file)
 }
 
-fn write(directory: &ClosedDirectory, path: &Path, file: &TopicFile) -> Result<()> {
+fn write_topic_file(directory: &LockedDirectory, path: &Path, file: &TopicFile) -> Result<()> {
     write_atomically(&*directory.disk, path, file.to_text().as_bytes(), [SyncPoint::Repair, SyncPoint::RepairName])
         .map_err(|error| Error::io("write the topic file", path, error))
 }
 
-fn find_id(directory: &ClosedDirectory, partitions: &[&TopicPartition]) -> Uuid {
+fn find_topic_id(directory: &LockedDirectory, partitions: &[&TopicPartition]) -> Uuid {
     let id_of = |partition: &&TopicPartition| {
         let path = directory.path.join(partition.to_string()).join(PARTITION_METADATA);
         id_in_partition_metadata(&read_text(&*directory.disk, &path).ok()?)
@@ -91,7 +95,7 @@ fn find_id(directory: &ClosedDirectory, partitions: &[&TopicPartition]) -> Uuid 
 
 /// Saves the corrupt topic file with the suffix `.corrupt`, so that the user can recover its settings. Does nothing if
 /// that name would be too long.
-fn keep(directory: &ClosedDirectory, topic: &str, content: &[u8]) -> Result<()> {
+fn save_corrupt_file(directory: &LockedDirectory, topic: &str, content: &[u8]) -> Result<()> {
     let name = format!("{topic}{TOPIC_FILE_EXTENSION}.corrupt");
     if name.len() > NAME_LEN_MAX {
         return Ok(());

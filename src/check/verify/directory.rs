@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::partition::{PartitionPlace, verify_partition};
+use super::partition::{PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
-use crate::check::locked_directory::ClosedDirectory;
+use crate::check::locked_directory::LockedDirectory;
 use crate::error::Result;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskEntry, RUNNING, RealDisk, is_reserve};
+use crate::sys::{Disk, DiskEntry, RUNNING, RealDisk, is_reserve_file};
 use crate::topic::{
-    CLEAN_SHUTDOWN, CLOCKS, CLOCKS_BESIDE, LOCK, META_PROPERTIES, METRICS, METRICS_BESIDE, OFFSETS_TOPIC_BESIDE,
-    PRODUCER_IDS, PRODUCER_IDS_BESIDE, TEMPORARY, TopicFile, TopicState, is_kafkas_own_topic, is_leftover,
-    is_meta_properties, parse_partition_dir, read_text, read_topic_copy, topic_of_file,
+    CLEAN_SHUTDOWN, LOCK, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PRODUCER_IDS,
+    PRODUCER_IDS_TEMP, TEMPORARY, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_kafka_internal_topic,
+    is_leftover, is_meta_properties, parse_partition_dir, read_text, read_topic_copy, topic_of_file,
 };
 use crate::types::TopicPartition;
 
 /// Entries that a Kafka broker or the file system creates in a data directory. They are not reported.
-const FOREIGN: [&str; 6] = [
+const IGNORED_ENTRIES: [&str; 6] = [
     "recovery-point-offset-checkpoint",
     "log-start-offset-checkpoint",
     "replication-offset-checkpoint",
@@ -54,7 +54,7 @@ pub fn verify(directory: impl AsRef<Path>) -> Result<Verification> {
 }
 
 fn verify_on(path: &Path, disk: Arc<dyn Disk>) -> Result<Verification> {
-    let directory = ClosedDirectory::lock(path, disk)?;
+    let directory = LockedDirectory::lock(path, disk)?;
     let verification = Verification { clean: directory.is_clean(), ..Verification::default() };
     let mut check = DirectoryCheck { directory: &directory, verification };
     check.check_names();
@@ -65,49 +65,52 @@ fn verify_on(path: &Path, disk: Arc<dyn Disk>) -> Result<Verification> {
 }
 
 struct DirectoryCheck<'a> {
-    directory: &'a ClosedDirectory,
+    directory: &'a LockedDirectory,
     verification: Verification,
 }
 
 impl DirectoryCheck<'_> {
-    fn find(&mut self, severity: Severity, name: &str, what: impl Into<String>) {
+    fn report(&mut self, severity: Severity, name: &str, what: impl Into<String>) {
         self.verification.push(Finding::new(severity, self.directory.path.join(name), what));
     }
 
     fn check_names(&mut self) {
-        const KNOWN: [&str; 7] = [LOCK, METRICS, META_PROPERTIES, PRODUCER_IDS, CLOCKS, CLEAN_SHUTDOWN, RUNNING];
+        const KNOWN: [&str; 7] =
+            [LOCK, METRICS, META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, CLEAN_SHUTDOWN, RUNNING];
         for DiskEntry { name, is_dir, .. } in &self.directory.entries {
-            if *is_dir && (KNOWN.contains(&name.as_str()) || is_reserve(name) || topic_of_file(name).is_some()) {
-                self.find(Severity::Error, name, "expected a file, but found a directory");
+            if *is_dir && (KNOWN.contains(&name.as_str()) || is_reserve_file(name) || topic_of_file(name).is_some()) {
+                self.report(Severity::Error, name, "expected a file, but found a directory");
                 continue;
             }
             if *is_dir && parse_partition_dir(name).is_some() || !is_dir && topic_of_file(name).is_some() {
                 continue;
             }
             let what = match name.as_str() {
-                TEMPORARY | PRODUCER_IDS_BESIDE | OFFSETS_TOPIC_BESIDE | CLOCKS_BESIDE | METRICS_BESIDE => {
+                TEMPORARY | PRODUCER_IDS_TEMP | ON_DEMAND_TOPIC_TEMP | WALL_CLOCK_TEMP | METRICS_TEMP => {
                     "a temporary file left by an interrupted write"
                 }
-                known if KNOWN.contains(&known) || FOREIGN.contains(&known) || is_reserve(known) => continue,
+                known if KNOWN.contains(&known) || IGNORED_ENTRIES.contains(&known) || is_reserve_file(known) => {
+                    continue;
+                }
                 _ if ["-delete", "-future", "-stray"].iter().any(|ending| name.ends_with(ending)) => {
                     "a partition directory that is not in use"
                 }
                 _ if name.contains(".corrupt") => "a corrupt file that was quarantined",
                 _ => "an unrecognized file or directory",
             };
-            self.find(Severity::Note, name, what);
+            self.report(Severity::Note, name, what);
         }
     }
 
     fn check_meta_properties(&mut self) {
-        if !self.directory.has(META_PROPERTIES) {
-            return self.find(Severity::Warning, META_PROPERTIES, "the file is missing; the next open recreates it");
+        if !self.directory.contains(META_PROPERTIES) {
+            return self.report(Severity::Warning, META_PROPERTIES, "the file is missing; the next open recreates it");
         }
         let path = self.directory.path.join(META_PROPERTIES);
         match read_text(&*self.directory.disk, &path) {
             Ok(text) if is_meta_properties(&text) => {}
-            Ok(_) => self.find(Severity::Warning, META_PROPERTIES, "the file has no supported version"),
-            Err(error) => self.find(Severity::Error, META_PROPERTIES, format!("could not read: {error}")),
+            Ok(_) => self.report(Severity::Warning, META_PROPERTIES, "the file has no supported version"),
+            Err(error) => self.report(Severity::Error, META_PROPERTIES, format!("could not read: {error}")),
         }
     }
 
@@ -124,41 +127,41 @@ impl DirectoryCheck<'_> {
         }
         for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
             let Some(topic) = topic_of_file(&entry.name) else { continue };
-            let mut there = partitions.remove(topic).unwrap_or_default();
+            let mut existing = partitions.remove(topic).unwrap_or_default();
             let file = self.read_topic_file(&entry.name);
             let unfinished = match file.as_ref().map(|file| file.state) {
                 Some(TopicState::Creating) => "the topic's creation was interrupted; the next open rolls it back",
                 Some(TopicState::Deleting) => "the topic's deletion was interrupted; the next open completes it",
                 Some(TopicState::Live) | None => {
                     if let Some(file) = &file {
-                        self.check_numbers(topic, file, &mut there);
+                        self.check_partition_numbers(topic, file, &mut existing);
                     }
-                    self.check_topic(topic, file.as_ref(), &there);
+                    self.check_topic(topic, file.as_ref(), &existing);
                     continue;
                 }
             };
-            self.find(Severity::Note, &entry.name, unfinished);
+            self.report(Severity::Note, &entry.name, unfinished);
         }
-        for (topic, there) in partitions {
-            if is_kafkas_own_topic(topic) {
-                for number in there {
+        for (topic, existing) in partitions {
+            if is_kafka_internal_topic(topic) {
+                for number in existing {
                     let what = "an internal partition of a Kafka broker; it is ignored";
-                    self.find(Severity::Note, &TopicPartition::new(topic, number).to_string(), what);
+                    self.report(Severity::Note, &TopicPartition::new(topic, number).to_string(), what);
                 }
                 continue;
             }
-            for number in (0..there.last().copied().unwrap_or(0)).take(there.len() + 100) {
-                if there.binary_search(&number).is_err() {
+            for number in (0..existing.last().copied().unwrap_or(0)).take(existing.len() + 100) {
+                if existing.binary_search(&number).is_err() {
                     let what = "the directory is missing, although this topic without a topic file has higher partitions; \
                      the partition will be unavailable";
-                    self.find(Severity::Warning, &TopicPartition::new(topic, number).to_string(), what);
+                    self.report(Severity::Warning, &TopicPartition::new(topic, number).to_string(), what);
                 }
             }
-            for number in &there {
+            for number in &existing {
                 let what = "the partition has no topic file; the next open imports it if it contains records";
-                self.find(Severity::Note, &TopicPartition::new(topic, *number).to_string(), what);
+                self.report(Severity::Note, &TopicPartition::new(topic, *number).to_string(), what);
             }
-            self.check_topic(topic, None, &there);
+            self.check_topic(topic, None, &existing);
         }
     }
 
@@ -166,7 +169,7 @@ impl DirectoryCheck<'_> {
         let text = match read_text(&*self.directory.disk, &self.directory.path.join(name)) {
             Ok(text) => text,
             Err(error) => {
-                self.find(Severity::Error, name, format!("could not read: {error}"));
+                self.report(Severity::Error, name, format!("could not read: {error}"));
                 return None;
             }
         };
@@ -174,58 +177,58 @@ impl DirectoryCheck<'_> {
             Ok(file) => return Some(file),
             Err(what) => what,
         };
-        let topic = topic_of_file(name).filter(|_| TopicFile::foreign_version(&text).is_none());
+        let topic = topic_of_file(name).filter(|_| TopicFile::unsupported_version(&text).is_none());
         let file = topic.and_then(|topic| read_topic_copy(&*self.directory.disk, &self.directory.path, topic));
         match file {
-            Some(_) => self.find(Severity::Warning, name, format!("{what}; the next open uses the redundant copy")),
-            None => self.find(Severity::Error, name, format!("{what}; the topic cannot be used")),
+            Some(_) => self.report(Severity::Warning, name, format!("{what}; the next open uses the redundant copy")),
+            None => self.report(Severity::Error, name, format!("{what}; the topic cannot be used")),
         }
         file
     }
 
     /// Compares the partition directories in `existing` with the topic file. Removes from `existing` the leftovers of
     /// interrupted partition creations.
-    fn check_numbers(&mut self, topic: &str, file: &TopicFile, there: &mut Vec<i32>) {
-        for number in (0..file.partitions).filter(|number| file.is_made(*number)) {
-            if there.binary_search(&number).is_err() {
+    fn check_partition_numbers(&mut self, topic: &str, file: &TopicFile, existing: &mut Vec<i32>) {
+        for number in (0..file.partitions).filter(|number| file.is_materialized(*number)) {
+            if existing.binary_search(&number).is_err() {
                 let what = "the partition directory is missing, so its records are lost";
-                self.find(Severity::Error, &TopicPartition::new(topic, number).to_string(), what);
+                self.report(Severity::Error, &TopicPartition::new(topic, number).to_string(), what);
             }
         }
-        there.retain(|number| {
+        existing.retain(|number| {
             let name = TopicPartition::new(topic, *number).to_string();
-            if file.is_made(*number) {
+            if file.is_materialized(*number) {
                 return true;
             }
-            let is_its = *number < file.partitions;
+            let is_in_range = *number < file.partitions;
             let dir = self.directory.path.join(&name);
-            let id = Some(file.id).filter(|_| !is_its);
+            let id = Some(file.id).filter(|_| !is_in_range);
             let is_leftover = is_leftover(&*self.directory.disk, &dir, id).unwrap_or(false);
             if is_leftover {
                 let what = "left by an interrupted partition creation; the next open removes it";
-                self.find(Severity::Note, &name, what);
-            } else if !is_its {
+                self.report(Severity::Note, &name, what);
+            } else if !is_in_range {
                 let what = format!("the topic has only {} partitions; this directory is ignored", file.partitions);
-                self.find(Severity::Warning, &name, what);
+                self.report(Severity::Warning, &name, what);
             }
             !is_leftover
         });
     }
 
-    fn check_topic(&mut self, topic: &str, file: Option<&TopicFile>, there: &[i32]) {
+    fn check_topic(&mut self, topic: &str, file: Option<&TopicFile>, existing: &[i32]) {
         self.verification.topics += 1;
-        self.verification.partitions += there.len();
-        for number in there {
+        self.verification.partitions += existing.len();
+        for number in existing {
             let name = TopicPartition::new(topic, *number);
-            let place = PartitionPlace {
+            let context = PartitionCheckContext {
                 disk: &*self.directory.disk,
                 dir: self.directory.path.join(name.to_string()),
                 name,
                 topic_id: file.map(|file| file.id),
-                is_in_use: file.is_some_and(|file| file.is_made(*number)),
+                is_listed_in_topic_file: file.is_some_and(|file| file.is_materialized(*number)),
                 clean: self.directory.is_clean(),
             };
-            verify_partition(&place, &mut self.verification);
+            verify_partition(&context, &mut self.verification);
         }
     }
 }
@@ -243,11 +246,11 @@ mod tests {
     fn open(dir: &Path) -> (Broker, Arc<crate::sys::Faults>) {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
-        faults.pretends.store(true, Ordering::SeqCst);
+        faults.skips_syncs.store(true, Ordering::SeqCst);
         (Broker::open_on(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
     }
 
-    type Change = fn(&Broker) -> Result<()>;
+    type TopicChange = fn(&Broker) -> Result<()>;
 
     #[test]
     fn interrupted_topic_changes_are_not_reported_as_corruption() {
@@ -255,29 +258,33 @@ mod tests {
         let alter = |broker: &Broker| broker.alter_topic("t", TopicConfig::new().max_message_bytes(54_321)).map(drop);
         let grow = |broker: &Broker| broker.create_partitions("t", 4).map(drop);
         let delete = |broker: &Broker| broker.delete_topic("t");
-        let make = |broker: &Broker| {
+        let materialize = |broker: &Broker| {
             let topics = &broker.engine().topics;
-            topics.make(topics.get_or_create_on_demand("o", 9, None, TopicConfig::new())?.partition(3)?)
+            topics.create_partition(topics.get_or_create_on_demand("o", 9, None, TopicConfig::new())?.partition(3)?)
         };
-        for (name, change) in
-            [("create", create as Change), ("alter", alter), ("grow", grow), ("delete", delete), ("make", make)]
-        {
+        for (name, change) in [
+            ("create", create as TopicChange),
+            ("alter", alter),
+            ("grow", grow),
+            ("delete", delete),
+            ("make", materialize),
+        ] {
             for changes in 0.. {
                 let dir = tempfile::tempdir().unwrap();
                 let (broker, _) = open(dir.path());
                 broker.create_topic("t", 2, TopicConfig::new()).unwrap();
                 broker.close().unwrap();
                 let (broker, faults) = open(dir.path());
-                faults.breaks.store(true, Ordering::SeqCst);
+                faults.keeps_failing.store(true, Ordering::SeqCst);
                 *faults.changes_left.lock() = Some(changes);
                 let _ = change(&broker);
-                let is_enough = faults.are_changes_left();
+                let ran_to_completion = faults.are_changes_left();
                 drop(broker);
                 let found = verify(dir.path()).unwrap();
                 assert!(found.worst() < Some(Severity::Warning), "{name} {changes}: {found}");
                 let report = repair(dir.path(), &RepairOptions::new().dry_run(true)).unwrap();
                 assert!(report.steps.is_empty() && report.left.is_empty(), "{name} {changes}: {report}");
-                if is_enough {
+                if ran_to_completion {
                     assert!(changes > 1);
                     break;
                 }

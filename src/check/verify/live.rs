@@ -6,7 +6,7 @@ use std::path::Path;
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
 use crate::check::inspect::classify::segments;
-use crate::check::inspect::segment_check::{SegmentWalk, WalkPlace, walk_segment};
+use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Checkpoint, LeaderEpochs};
 use crate::segment::{Damage, SegmentFile, segment_path};
@@ -15,7 +15,7 @@ use crate::topic::{marks_data_directory, parse_partition_dir};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// Maximum number of attempts to verify a partition whose segments change during the check.
-const LOOKS_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
 /// Verifies the checksums and records of all sealed segments, even while a broker has the directory open. The call
 /// takes no lock and changes nothing.
@@ -60,8 +60,8 @@ pub fn verify_live(directory: impl AsRef<Path>) -> Result<Verification> {
 /// Verifies the sealed segments of one partition. Findings for segments that were deleted or replaced during the check
 /// are discarded, and the check is repeated.
 fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification) {
-    for look in 1..=LOOKS_MAX {
-        let before = match list(disk, dir) {
+    for attempt in 1..=ATTEMPTS_MAX {
+        let before = match list_segments(disk, dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
             Err(error) => {
                 return verification.push(Finding::new(Severity::Error, dir, format!("could not list: {error}")));
@@ -72,39 +72,39 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
         // Compaction may have left gaps in the offsets.
         let checkpoint = Checkpoint::load(disk, dir).ok().and_then(|(checkpoint, _)| checkpoint);
         let gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
-        let mut suspects = Vec::new();
+        let mut tentative = Vec::new();
         for pair in before.windows(2) {
             let [segment, next] = pair else { continue };
-            check(disk, dir, segment.0, segment.1, next.0, gaps_below, &mut found);
-            suspects.extend(found.findings.drain(..).map(|finding| (finding, *segment, next.0)));
+            verify_sealed_segment(disk, dir, segment.0, segment.1, next.0, gaps_below, &mut found);
+            tentative.extend(found.findings.drain(..).map(|finding| (finding, *segment, next.0)));
         }
         // Sealing trims a segment's preallocated tail and compaction replaces segments, so keep only findings for
         // segments that are unchanged.
-        let now = list(disk, dir).unwrap_or_default();
-        let count = suspects.len();
-        let is_there =
+        let now = list_segments(disk, dir).unwrap_or_default();
+        let count = tentative.len();
+        let is_unchanged =
             |segment: &(Offset, u64), next: Offset| now.windows(2).any(|pair| pair[0] == *segment && pair[1].0 == next);
-        suspects.retain(|(_, segment, next)| is_there(segment, *next));
-        if suspects.len() == count || look == LOOKS_MAX {
+        tentative.retain(|(_, segment, next)| is_unchanged(segment, *next));
+        if tentative.len() == count || attempt == ATTEMPTS_MAX {
             verification.segments += found.segments;
             verification.batches += found.batches;
             verification.records += found.records;
             verification.bytes += found.bytes;
-            verification.has_unreadable_batches |= found.has_unreadable_batches && !suspects.is_empty();
-            verification.findings.extend(suspects.into_iter().map(|(finding, ..)| finding));
+            verification.has_unreadable_batches |= found.has_unreadable_batches && !tentative.is_empty();
+            verification.findings.extend(tentative.into_iter().map(|(finding, ..)| finding));
             return;
         }
     }
 }
 
-fn list(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(Offset, u64)>> {
+fn list_segments(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(Offset, u64)>> {
     let mut found = segments(&disk.list(dir)?).0;
     found.dedup_by_key(|(base, _)| *base); // a concurrent rename can list a file twice
     Ok(found)
 }
 
 /// Checks one sealed segment, including that its offsets continue at `next`, the base offset of the following segment.
-fn check(
+fn verify_sealed_segment(
     disk: &dyn Disk,
     dir: &Path,
     base: Offset,
@@ -115,37 +115,38 @@ fn check(
 ) {
     let path = segment_path(dir, base, SegmentFile::Log);
     (found.segments, found.bytes) = (found.segments + 1, found.bytes + len);
-    let walk = match walk(disk, dir, base, len) {
-        Ok(walk) => walk,
+    let result = match scan_sealed(disk, dir, base, len) {
+        Ok(result) => result,
         Err(error) => {
             let finding = Finding::new(Severity::Error, path, format!("could not read: {error}"));
-            return found.push(in_partition(dir, finding.at(None, Some(base))));
+            return found.push(in_partition(dir, finding.with_location(None, Some(base))));
         }
     };
-    (found.batches, found.records) = (found.batches + walk.found.batches, found.records + walk.records);
-    for finding in walk.batch_findings {
+    (found.batches, found.records) = (found.batches + result.scan.batches, found.records + result.records);
+    for finding in result.batch_findings {
         found.push(in_partition(dir, finding));
     }
-    let end = walk.found.next_offset;
-    let leads_on = end == next || end < next && next <= gaps_below;
-    let what = match walk.found.damage {
-        Some(damage) if damage != Damage::Zeros || !leads_on => {
+    let end = result.scan.next_offset;
+    let is_contiguous = end == next || end < next && next <= gaps_below;
+    let what = match result.scan.damage {
+        Some(damage) if damage != Damage::Zeros || !is_contiguous => {
             found.has_unreadable_batches = true;
             format!("{damage}; the rest of the segment was not checked")
         }
-        _ if !leads_on => format!("the segment ends at offset {end}, but the next one starts at {next}"),
+        _ if !is_contiguous => format!("the segment ends at offset {end}, but the next one starts at {next}"),
         _ => return,
     };
-    let at = (Some(u64::from(walk.found.valid_end)), Some(end));
-    found.push(in_partition(dir, Finding::new(Severity::Error, path, what).at(at.0, at.1)));
+    let location = (Some(u64::from(result.scan.valid_end)), Some(end));
+    found.push(in_partition(dir, Finding::new(Severity::Error, path, what).with_location(location.0, location.1)));
 }
 
-fn walk(disk: &dyn Disk, dir: &Path, base: Offset, len: u64) -> io::Result<SegmentWalk> {
+fn scan_sealed(disk: &dyn Disk, dir: &Path, base: Offset, len: u64) -> io::Result<SegmentCheckResult> {
     let len =
         FilePos::try_from(len).map_err(|_| io::Error::other("the segment exceeds the maximum size of 2^31 bytes"))?;
     let epochs = LeaderEpochs::default();
-    let place = WalkPlace { disk, dir, base, len, gaps_below: Offset::MAX, epochs: &epochs, complete: false };
-    walk_segment(&*disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?, &place)
+    let context =
+        SegmentCheckContext { disk, dir, base, len, gaps_below: Offset::MAX, epochs: &epochs, is_sealed: false };
+    check_segment(&*disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?, &context)
 }
 
 fn in_partition(dir: &Path, mut finding: Finding) -> Finding {

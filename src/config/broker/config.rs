@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::settings::{BROKER_KEYS, BrokerConfig};
 use crate::config::keys;
-use crate::config::keys::other::OTHER_BROKER_KEYS;
+use crate::config::keys::other::IGNORED_BROKER_KEYS;
 use crate::config::topic::config::NO_LIMIT;
 use crate::error::Result;
 
@@ -43,7 +43,7 @@ impl BrokerConfig {
     /// range, a value that requests an unsupported feature, or conflicting values.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = BrokerConfig::new();
-        keys::read(BROKER_KEYS, &OTHER_BROKER_KEYS, &mut config, properties)?;
+        keys::read(BROKER_KEYS, &IGNORED_BROKER_KEYS, &mut config, properties)?;
         config.check()?;
         Ok(config)
     }
@@ -84,7 +84,7 @@ impl BrokerConfig {
     }
 
     /// Returns whether background compaction is enabled, which is the case if `log.cleaner.backoff.ms` is finite.
-    pub(crate) fn compacts_by_itself(&self) -> bool {
+    pub(crate) fn has_background_compaction(&self) -> bool {
         self.log_cleaner_backoff < NO_LIMIT
     }
 

@@ -11,7 +11,7 @@ const METADATA_LEN_MAX: usize = i16::MAX as usize;
 pub(super) const ASSIGNORS: [&str; 2] = ["uniform", "range"];
 
 /// Returns whether `names` is a valid `group.consumer.assignors`: known assignors, at least one, without duplicates.
-pub(super) fn are_assignors(names: &[String]) -> bool {
+pub(super) fn is_valid_assignor_list(names: &[String]) -> bool {
     let is_new = |(at, name): (usize, &String)| !names.iter().take(at).any(|other| other == name);
     !names.is_empty()
         && names.iter().all(|name| ASSIGNORS.contains(&name.as_str()))
@@ -98,18 +98,18 @@ mod tests {
                 Some("group.consumer.heartbeat.interval.ms cannot be 45000: expected less than "),
             ),
         ];
-        for (properties, refusal) in table {
+        for (properties, expected_error) in table {
             let outcome = read(properties).map_err(|error| error.to_string());
-            match refusal {
+            match expected_error {
                 None => assert!(outcome.is_ok(), "{properties:?}: {outcome:?}"),
-                Some(refusal) => {
-                    assert!(outcome.as_ref().is_err_and(|error| error.starts_with(refusal)), "{outcome:?}")
+                Some(expected_error) => {
+                    assert!(outcome.as_ref().is_err_and(|error| error.starts_with(expected_error)), "{outcome:?}")
                 }
             }
         }
         for key in [session, session_min, session_max, heartbeat, heartbeat_min, heartbeat_max] {
-            for refused in ["0", "2147483648"] {
-                let error = read(&[(key, refused)]).unwrap_err().to_string();
+            for rejected in ["0", "2147483648"] {
+                let error = read(&[(key, rejected)]).unwrap_err().to_string();
                 assert!(error.ends_with("expected 1 to 2147483647 milliseconds"), "{error}");
             }
         }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::config::StoreFullPolicy;
-use super::group_checks::{ASSIGNORS, are_assignors};
+use super::group_checks::{ASSIGNORS, is_valid_assignor_list};
 use crate::config::keys::{
-    ByteRate, I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_some_millis,
-    satisfies, settings,
+    ByteRate, I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, is_count, is_int_millis,
+    is_positive_int_millis, satisfies, settings,
 };
 use crate::config::topic::config::in_whole_millis;
 use crate::types::{Durability, ReadMode};
@@ -348,19 +348,19 @@ settings! {
         ///
         /// Shorter: dead members are detected sooner, but a member that is only delayed can be removed too. Longer: the
         /// partitions of a dead member stay unread for longer.
-        "group.consumer.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "group.consumer.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_session_timeout: Duration = Duration::from_secs(45);
         fn group_consumer_session_timeout(time: Duration) = in_whole_millis(time), get_group_consumer_session_timeout;
 
         /// `group.consumer.min.session.timeout.ms`: the lower bound of
         /// [`group_consumer_session_timeout`](Self::group_consumer_session_timeout). Default 45000, range 1 to 2147483647.
-        "group.consumer.min.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "group.consumer.min.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_min_session_timeout: Duration = Duration::from_secs(45);
         fn group_consumer_min_session_timeout(time: Duration) = in_whole_millis(time);
 
         /// `group.consumer.max.session.timeout.ms`: the upper bound of
         /// [`group_consumer_session_timeout`](Self::group_consumer_session_timeout). Default 60000, range 1 to 2147483647.
-        "group.consumer.max.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "group.consumer.max.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_max_session_timeout: Duration = Duration::from_secs(60);
         fn group_consumer_max_session_timeout(time: Duration) = in_whole_millis(time);
 
@@ -370,19 +370,19 @@ settings! {
         /// [`group_consumer_max_heartbeat_interval`](Self::group_consumer_max_heartbeat_interval).
         ///
         /// Shorter: members learn of new assignments sooner. Longer: it takes fewer missed heartbeats to remove a member.
-        "group.consumer.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "group.consumer.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_heartbeat_interval: Duration = Duration::from_secs(5);
         fn group_consumer_heartbeat_interval(time: Duration) = in_whole_millis(time), get_group_consumer_heartbeat_interval;
 
         /// `group.consumer.min.heartbeat.interval.ms`: the lower bound of
         /// [`group_consumer_heartbeat_interval`](Self::group_consumer_heartbeat_interval). Default 5000, range 1 to 2147483647.
-        "group.consumer.min.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "group.consumer.min.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_min_heartbeat_interval: Duration = Duration::from_secs(5);
         fn group_consumer_min_heartbeat_interval(time: Duration) = in_whole_millis(time);
 
         /// `group.consumer.max.heartbeat.interval.ms`: the upper bound of
         /// [`group_consumer_heartbeat_interval`](Self::group_consumer_heartbeat_interval). Default 15000, range 1 to 2147483647.
-        "group.consumer.max.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "group.consumer.max.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         group_consumer_max_heartbeat_interval: Duration = Duration::from_secs(15);
         fn group_consumer_max_heartbeat_interval(time: Duration) = in_whole_millis(time);
 
@@ -393,7 +393,7 @@ settings! {
 
         /// `group.consumer.assignors`: the assignors that the broker offers: `uniform`, `range` or both. The first one is used
         /// unless members choose another with `group.remote.assignor`. Default `uniform`, then `range`.
-        "group.consumer.assignors" in "uniform, range or both" if |names| are_assignors(names);
+        "group.consumer.assignors" in "uniform, range or both" if |names| is_valid_assignor_list(names);
         group_consumer_assignors: Vec<String> = ASSIGNORS.map(str::to_owned).to_vec();
         fn group_consumer_assignors(names: impl IntoIterator<Item = impl Into<String>>)
             = names.into_iter().map(Into::into).collect();
@@ -426,7 +426,7 @@ settings! {
 
         /// `offsets.commit.timeout.ms`: accepted, but has no effect. In Kafka it limits how long a commit waits for replicas.
         /// Here a commit waits for the disk without a limit. Default 5000, range 1 to 2147483647.
-        "offsets.commit.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "offsets.commit.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         offsets_commit_timeout: Duration = Duration::from_secs(5);
         fn offsets_commit_timeout(time: Duration) = in_whole_millis(time);
 

@@ -6,7 +6,7 @@ use crate::config::{BrokerConfig, StoreFullPolicy};
 use crate::types::{Durability, ReadMode};
 
 /// A non-default value for every key.
-const OTHER_VALUES: &[(&str, &str)] = &[
+const NON_DEFAULT_VALUES: &[(&str, &str)] = &[
     ("fetch.max.bytes", "4096"),
     ("fetch.cross.segments", "false"),
     ("read.mode", "pread"),
@@ -61,11 +61,11 @@ fn empty_properties_give_valid_defaults() {
 
 #[test]
 fn every_key_round_trips_through_properties() {
-    let config = BrokerConfig::from_properties(OTHER_VALUES.iter().copied()).unwrap();
+    let config = BrokerConfig::from_properties(NON_DEFAULT_VALUES.iter().copied()).unwrap();
     let mut written = config.to_properties();
     written.retain(|(key, _)| *key != "group.consumer.migration.policy"); // this key has only one valid value
-    assert!(written.iter().map(|(key, value)| (*key, value.as_str())).eq(OTHER_VALUES.iter().copied()));
-    for (key, value) in OTHER_VALUES {
+    assert!(written.iter().map(|(key, value)| (*key, value.as_str())).eq(NON_DEFAULT_VALUES.iter().copied()));
+    for (key, value) in NON_DEFAULT_VALUES {
         let config = BrokerConfig::from_properties([(*key, *value)]).unwrap();
         let changed = config.to_properties().into_iter().zip(BrokerConfig::new().to_properties());
         let changed: Vec<_> = changed.filter(|(new, old)| new != old).map(|(new, _)| new).collect();
@@ -120,7 +120,7 @@ fn properties_and_setters_set_the_same_fields() {
         .store_max_bytes(Some(1_000_000))
         .store_reserve_bytes(7)
         .store_full_policy(StoreFullPolicy::DropOldest);
-    assert_eq!(BrokerConfig::from_properties(OTHER_VALUES.iter().copied()).unwrap(), set);
+    assert_eq!(BrokerConfig::from_properties(NON_DEFAULT_VALUES.iter().copied()).unwrap(), set);
     assert_eq!((set.get_max_mapped_segments(), set.get_max_open_files()), (7, Some(20)));
     assert_eq!(set.get_read_mode(), ReadMode::Pread);
     assert_eq!(set.get_checkpoint_interval(), Duration::from_secs(1));
@@ -163,9 +163,9 @@ fn range_bounds_are_enforced_for_every_key() {
             let config = BrokerConfig::from_properties([(key, accepted)]).unwrap();
             assert!(config.to_properties().contains(&(key, accepted.to_owned())), "{key}={accepted}");
         }
-        for refused in [below, above, "", "x", "-2"] {
-            let error = BrokerConfig::from_properties([(key, refused)]).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("{key} cannot be {refused}: expected {lowest} to {highest}")));
+        for rejected in [below, above, "", "x", "-2"] {
+            let error = BrokerConfig::from_properties([(key, rejected)]).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("{key} cannot be {rejected}: expected {lowest} to {highest}")));
         }
     }
     for (key, unlimited) in [("max.open.files", "-1"), ("store.max.bytes", "-1")] {

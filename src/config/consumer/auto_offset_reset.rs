@@ -95,10 +95,10 @@ fn read_duration(text: &str) -> Option<Duration> {
     };
     let text = text.strip_prefix('P').filter(|text| !text.is_empty() && !text.ends_with('T'))?;
     let (mut date, mut time) = text.split_once('T').unwrap_or((text, ""));
-    let days = take(&mut date, 'D').parse::<i64>().ok()?;
-    let hours = take(&mut time, 'H').parse::<i64>().ok()?;
-    let minutes = take(&mut time, 'M').parse::<i64>().ok()?;
-    let nanos = read_seconds(take(&mut time, 'S'))?;
+    let days = take_number(&mut date, 'D').parse::<i64>().ok()?;
+    let hours = take_number(&mut time, 'H').parse::<i64>().ok()?;
+    let minutes = take_number(&mut time, 'M').parse::<i64>().ok()?;
+    let nanos = read_seconds(take_number(&mut time, 'S'))?;
     if !date.is_empty() || !time.is_empty() {
         return None;
     }
@@ -110,7 +110,7 @@ fn read_duration(text: &str) -> Option<Duration> {
 
 /// Removes a number and the `unit` after it from the front of `text`, and returns the number. Returns "0" if the unit
 /// is absent.
-fn take<'a>(text: &mut &'a str, unit: char) -> &'a str {
+fn take_number<'a>(text: &mut &'a str, unit: char) -> &'a str {
     let Some((number, rest)) = text.split_once(unit) else { return "0" };
     *text = rest;
     number

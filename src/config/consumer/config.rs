@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::assignment_strategy::{AssignmentStrategy, common_protocol, names};
 use super::group_protocol::GroupProtocol;
-use super::settings::{CONSUMER, CONSUMER_KEYS, ConsumerConfig};
+use super::settings::{CONSUMER_CLIENT_KEYS, CONSUMER_KEYS, ConsumerConfig};
 use crate::client::{ConsumerInterceptor, RebalanceProtocol};
 use crate::config::keys::client::{NAME_LEN_MAX, UnknownKey};
 use crate::config::keys::{self, SettingValue, invalid, whole_millis};
@@ -44,8 +44,8 @@ impl ConsumerConfig {
     ///   `session.timeout.ms`.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ConsumerConfig::new();
-        for (name, text) in keys::as_typed(properties) {
-            CONSUMER.read_one(&mut config, name, text)?;
+        for (name, text) in keys::normalize_properties(properties) {
+            CONSUMER_CLIENT_KEYS.read_one(&mut config, name, text)?;
         }
         config.validate()?;
         Ok(config)
@@ -61,7 +61,7 @@ impl ConsumerConfig {
     /// ```
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
         let mut properties = keys::write(CONSUMER_KEYS, self);
-        properties.extend(self.others.kept.0.iter().cloned());
+        properties.extend(self.others.network.0.iter().cloned());
         properties
     }
 
@@ -74,7 +74,7 @@ impl ConsumerConfig {
     /// Calls [`validate`](Self::validate), and warns about settings that would cause problems with a remote broker.
     pub(crate) fn check(&self) -> Result<()> {
         self.validate()?;
-        let idle = self.others.kept.get("connections.max.idle.ms").and_then(Duration::from_text);
+        let idle = self.others.network.get("connections.max.idle.ms").and_then(Duration::from_text);
         if self.group_protocol == GroupProtocol::Classic && idle.is_some_and(|idle| idle < self.max_poll_interval) {
             tracing::warn!(
                 "connections.max.idle.ms is less than max.poll.interval.ms: with a remote broker, a member can \

@@ -7,9 +7,9 @@ use super::auto_offset_reset::AutoOffsetReset;
 use super::group_protocol::GroupProtocol;
 use super::isolation_level::IsolationLevel;
 use crate::client::ConsumerInterceptor;
-use crate::config::keys::client::{ClientKeys, OtherProperties, is_name};
+use crate::config::keys::client::{ClientKeys, OtherProperties, is_valid_client_name};
 use crate::config::keys::{
-    I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_some_millis, satisfies, settings,
+    I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_positive_int_millis, satisfies, settings,
 };
 use crate::config::topic::config::in_whole_millis;
 #[cfg(doc)]
@@ -51,13 +51,13 @@ settings! {
 
         /// `client.id`: the name of the consumer in log messages, and the prefix of its member id. Default
         /// `consumer-<group.id>-<group.instance.id>`, with a number if there is no instance id.
-        "client.id" in "at most 32700 bytes" if |id| is_name(id);
+        "client.id" in "at most 32700 bytes" if |id| is_valid_client_name(id);
         client_id: String = String::new();
         fn client_id(id: impl Into<String>) = id.into();
 
         /// `client.rack`: the location of the consumer, for assignors that use it. Default empty. The built-in assignors ignore
         /// it, because all partitions are in this process.
-        "client.rack" in "at most 32700 bytes" if |rack| is_name(rack);
+        "client.rack" in "at most 32700 bytes" if |rack| is_valid_client_name(rack);
         client_rack: String = String::new();
         fn client_rack(rack: impl Into<String>) = rack.into();
 
@@ -108,7 +108,7 @@ settings! {
         ///
         /// Shorter: a stuck consumer is detected sooner, but a slow one can be removed too. Longer: one slow member can delay a
         /// rebalance for longer.
-        "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         max_poll_interval: Duration = Duration::from_secs(5 * 60);
         fn max_poll_interval(time: Duration) = in_whole_millis(time), get_max_poll_interval;
 
@@ -259,7 +259,7 @@ fn is_instance_id(id: &str) -> bool {
         && !matches!(id, "." | "..")
 }
 
-pub(super) const CONSUMER: ClientKeys<ConsumerConfig> = ClientKeys {
+pub(super) const CONSUMER_CLIENT_KEYS: ClientKeys<ConsumerConfig> = ClientKeys {
     client: "consumer",
     fields: CONSUMER_KEYS,
     no_effect: &["allow.auto.create.topics", "metadata.max.age.ms", "request.timeout.ms"],

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::settings::CONSUMER_KEYS;
 use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
-use crate::config::logged;
+use crate::config::capture_log;
 use crate::config::{AssignmentStrategy, AutoOffsetReset, ConsumerConfig, GroupProtocol, IsolationLevel, UnknownKey};
 use crate::error::{ErrorKind, Result};
 use crate::sync::Arc;
@@ -14,7 +14,7 @@ use crate::types::TopicPartition;
 const MS: Duration = Duration::from_millis(1);
 
 /// A non-default value for every key that has a field, except for the keys in `PROTOCOL_SPECIFIC_KEYS`.
-const OTHER_VALUES: &[(&str, &str)] = &[
+const NON_DEFAULT_VALUES: &[(&str, &str)] = &[
     ("group.id", "billing"),
     ("group.instance.id", "first"),
     ("client.id", "bills"),
@@ -42,14 +42,14 @@ const OTHER_VALUES: &[(&str, &str)] = &[
     ("metadata.max.age.ms", "0"),
 ];
 
-const OF_ONE_PROTOCOL: [&str; 4] =
+const PROTOCOL_SPECIFIC_KEYS: [&str; 4] =
     ["group.protocol", "group.remote.assignor", "share.acknowledgement.mode", "share.acquire.mode"];
 
 fn read(properties: &[(&str, &str)]) -> Result<ConsumerConfig> {
     ConsumerConfig::from_properties(properties.iter().copied())
 }
 
-fn refusal(properties: &[(&str, &str)]) -> String {
+fn config_error(properties: &[(&str, &str)]) -> String {
     let error = read(properties).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidConfig { .. }), "{error}");
     error.to_string()
@@ -68,12 +68,12 @@ fn empty_properties_give_valid_defaults() {
 
 #[test]
 fn every_key_round_trips_through_properties() {
-    let names = CONSUMER_KEYS.iter().map(|key| key.name).filter(|name| !OF_ONE_PROTOCOL.contains(name));
-    assert!(OTHER_VALUES.iter().map(|(key, _)| *key).eq(names));
-    let mut written = read(OTHER_VALUES).unwrap().to_properties();
-    written.retain(|(key, _)| !OF_ONE_PROTOCOL.contains(key));
-    assert!(written.iter().map(|(key, value)| (*key, value.as_str())).eq(OTHER_VALUES.iter().copied()));
-    for &(key, value) in OTHER_VALUES {
+    let names = CONSUMER_KEYS.iter().map(|key| key.name).filter(|name| !PROTOCOL_SPECIFIC_KEYS.contains(name));
+    assert!(NON_DEFAULT_VALUES.iter().map(|(key, _)| *key).eq(names));
+    let mut written = read(NON_DEFAULT_VALUES).unwrap().to_properties();
+    written.retain(|(key, _)| !PROTOCOL_SPECIFIC_KEYS.contains(key));
+    assert!(written.iter().map(|(key, value)| (*key, value.as_str())).eq(NON_DEFAULT_VALUES.iter().copied()));
+    for &(key, value) in NON_DEFAULT_VALUES {
         let text = read(&[(key, value)]).unwrap().to_properties();
         assert!(text.contains(&(key, value.to_owned())), "{key}");
         assert!(
@@ -113,7 +113,7 @@ fn properties_and_setters_set_the_same_fields() {
         .retry_backoff(10 * MS)
         .retry_backoff_max(50 * MS)
         .metadata_max_age(Duration::ZERO);
-    assert_eq!(read(OTHER_VALUES).unwrap().to_properties(), set.to_properties());
+    assert_eq!(read(NON_DEFAULT_VALUES).unwrap().to_properties(), set.to_properties());
     assert_eq!((set.get_group_id(), set.get_group_instance_id()), (Some("billing"), Some("first")));
     assert_eq!((set.get_session_timeout(), set.get_heartbeat_interval()), (10_000 * MS, 2000 * MS));
     assert_eq!((set.get_max_poll_interval(), set.get_max_poll_records()), (60_000 * MS, 7));
@@ -154,10 +154,10 @@ fn range_bounds_are_enforced_for_every_key() {
             let written = read(&[(key, accepted)]).unwrap().to_properties();
             assert!(written.iter().any(|(name, value)| (*name, value.as_str()) == (key, accepted)), "{key}={accepted}");
         }
-        for refused in [below, above] {
-            let error = refusal(&[(key, refused)]);
+        for rejected in [below, above] {
+            let error = config_error(&[(key, rejected)]);
             assert!(
-                error.starts_with(&format!("{key} cannot be {refused}: expected {lowest} to {highest}")),
+                error.starts_with(&format!("{key} cannot be {rejected}: expected {lowest} to {highest}")),
                 "{error}"
             );
         }
@@ -182,7 +182,10 @@ fn text_values_are_parsed_as_in_kafka() {
         ("share.acquire.mode", "all"),
         ("metrics.recording.level", "info"),
     ] {
-        assert!(refusal(&[(key, wrong)]).starts_with(&format!("{key} cannot be {wrong}: expected ")), "{key}={wrong}");
+        assert!(
+            config_error(&[(key, wrong)]).starts_with(&format!("{key} cannot be {wrong}: expected ")),
+            "{key}={wrong}"
+        );
     }
     read(&[("group.instance.id", &"x".repeat(249))]).unwrap();
     assert_eq!(read(&[("group.protocol", "CONSUMER")]).unwrap().get_group_protocol(), GroupProtocol::Consumer);
@@ -214,7 +217,7 @@ fn auto_commit_defaults_to_on_only_with_group_id() {
     assert!(ConsumerConfig::new().group_id("g").get_auto_commit().is_some());
     assert_eq!(ConsumerConfig::new().group_id("g").enable_auto_commit(false).get_auto_commit(), None);
     ConsumerConfig::new().enable_auto_commit(false).check().unwrap();
-    assert!(refusal(&[("enable.auto.commit", "true")]).starts_with("enable.auto.commit cannot be true"));
+    assert!(config_error(&[("enable.auto.commit", "true")]).starts_with("enable.auto.commit cannot be true"));
 }
 
 #[test]
@@ -262,7 +265,7 @@ fn keys_of_the_other_group_protocol_are_rejected() {
     let typed = ConsumerConfig::new().group_protocol(GroupProtocol::Consumer).group_remote_assignor("range");
     typed.check().unwrap();
     assert_eq!(typed.get_group_remote_assignor(), Some("range"));
-    let custom = typed.partition_assignment_strategy([AssignmentStrategy::custom(Mine)]);
+    let custom = typed.partition_assignment_strategy([AssignmentStrategy::custom(CooperativeOnlyAssignor)]);
     assert!(custom.check().unwrap_err().to_string().starts_with("partition.assignment.strategy cannot be mine"));
     assert!(ConsumerConfig::new().share_acquire_mode("record_limit").check().is_err());
     assert!(ConsumerConfig::new().share_acknowledgement_mode("explicit").check().is_err());
@@ -270,9 +273,9 @@ fn keys_of_the_other_group_protocol_are_rejected() {
 
 /// An assignor that only works with the cooperative protocol.
 #[derive(Debug)]
-struct Mine;
+struct CooperativeOnlyAssignor;
 
-impl PartitionAssignor for Mine {
+impl PartitionAssignor for CooperativeOnlyAssignor {
     fn name(&self) -> &str {
         "mine"
     }
@@ -294,7 +297,10 @@ fn rebalance_protocol_is_cooperative_only_if_all_strategies_support_it() {
         (vec![Range, CooperativeSticky], Some(RebalanceProtocol::Eager)),
         (vec![RoundRobin, Sticky], Some(RebalanceProtocol::Eager)),
         (vec![CooperativeSticky], Some(RebalanceProtocol::Cooperative)),
-        (vec![CooperativeSticky, AssignmentStrategy::custom(Mine)], Some(RebalanceProtocol::Cooperative)),
+        (
+            vec![CooperativeSticky, AssignmentStrategy::custom(CooperativeOnlyAssignor)],
+            Some(RebalanceProtocol::Cooperative),
+        ),
     ] {
         let config = ConsumerConfig::new().partition_assignment_strategy(strategies);
         assert_eq!(config.get_rebalance_protocol(), protocol, "{config:?}");
@@ -303,7 +309,7 @@ fn rebalance_protocol_is_cooperative_only_if_all_strategies_support_it() {
 
 #[test]
 fn strategies_must_share_a_rebalance_protocol() {
-    let mine = || AssignmentStrategy::custom(Mine);
+    let mine = || AssignmentStrategy::custom(CooperativeOnlyAssignor);
     let config =
         |list: Vec<AssignmentStrategy>| ConsumerConfig::new().group_id("g").partition_assignment_strategy(list);
     config(vec![AssignmentStrategy::CooperativeSticky, mine()]).check().unwrap();
@@ -338,8 +344,8 @@ fn default_client_id_is_derived_from_group_id() {
 fn overlong_group_id_client_id_and_rack_are_rejected() {
     for (key, longest) in [("group.id", 32_767), ("client.id", 32_700), ("client.rack", 32_700)] {
         read(&[("group.id", "g"), (key, &"x".repeat(longest))]).unwrap();
-        let refused = refusal(&[("group.id", "g"), (key, &"x".repeat(longest + 1))]);
-        assert!(refused.ends_with(&format!("expected at most {longest} bytes")), "{refused}");
+        let rejected = config_error(&[("group.id", "g"), (key, &"x".repeat(longest + 1))]);
+        assert!(rejected.ends_with(&format!("expected at most {longest} bytes")), "{rejected}");
     }
 }
 
@@ -387,8 +393,8 @@ fn network_keys_are_stored_without_effect() {
 
 #[test]
 fn keys_without_effect_are_logged() {
-    assert_eq!(logged(|| read(OTHER_VALUES.get(..19).unwrap())?.check()), Vec::<String>::new());
-    let lines = logged(|| {
+    assert_eq!(capture_log(|| read(NON_DEFAULT_VALUES.get(..19).unwrap())?.check()), Vec::<String>::new());
+    let lines = capture_log(|| {
         read(&[
             ("send.buffer.bytes", "1"),
             ("metadata.max.age.ms", "1"),
@@ -417,7 +423,7 @@ fn keys_without_effect_are_logged() {
 fn idle_timeout_below_max_poll_interval_logs_a_warning() {
     let warnings = |idle, protocol| {
         let config = read(&[("connections.max.idle.ms", idle), ("group.protocol", protocol)]).unwrap();
-        logged(|| config.check()).len()
+        capture_log(|| config.check()).len()
     };
     assert_eq!([warnings("299999", "classic"), warnings("299999", "consumer")], [1, 0]);
     assert_eq!([warnings("300000", "classic"), warnings("-1", "classic")], [0, 0]);

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use super::other::{is_bool, is_in};
+use super::other::{is_bool, is_integer_in_range};
 use crate::config::keys::{self, I32_MAX, SettingKey, invalid};
 use crate::error::Result;
 
@@ -45,26 +45,26 @@ impl fmt::Display for UnknownKey {
 /// The properties of a client that have no field in its configuration struct.
 #[derive(Clone, Debug, Default)]
 pub(in crate::config) struct OtherProperties {
-    pub(in crate::config) kept: KeptProperties,
+    pub(in crate::config) network: NetworkProperties,
     pub(in crate::config) unknown: Vec<UnknownKey>,
 }
 
 /// Network and security properties, stored as text. `Debug` omits the values, because they include passwords.
 #[derive(Clone, Default)]
-pub(in crate::config) struct KeptProperties(pub(in crate::config) Vec<(&'static str, String)>);
+pub(in crate::config) struct NetworkProperties(pub(in crate::config) Vec<(&'static str, String)>);
 
-impl KeptProperties {
+impl NetworkProperties {
     pub(in crate::config) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| *key == name).map(|(_, value)| value.as_str())
     }
 
-    fn keep(&mut self, name: &'static str, text: &str) {
+    fn insert(&mut self, name: &'static str, text: &str) {
         self.0.retain(|(key, _)| *key != name);
         self.0.push((name, text.to_owned()));
     }
 }
 
-impl fmt::Debug for KeptProperties {
+impl fmt::Debug for NetworkProperties {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.0.iter().map(|(key, _)| key)).finish()
     }
@@ -89,19 +89,19 @@ impl<C> ClientKeys<C> {
     pub(in crate::config) fn read_one(&self, config: &mut C, name: &str, text: &str) -> Result<()> {
         if keys::read_one(self.fields, config, name, text)? {
             if self.no_effect.contains(&name) {
-                self.tell_no_effect(name);
+                self.log_no_effect(name);
             }
-        } else if let Some(key) = KEPT.iter().find(|key| key.name == name) {
+        } else if let Some(key) = NETWORK_KEYS.iter().find(|key| key.name == name) {
             if !(key.accepts)(text) {
                 return Err(invalid(name, text, key.range));
             }
-            self.tell_no_effect(name);
-            (self.others)(config).kept.keep(key.name, text);
-        } else if let Some(key) = SECURITY.iter().find(|key| **key == name) {
-            self.tell_no_effect(name);
-            (self.others)(config).kept.keep(key, text);
+            self.log_no_effect(name);
+            (self.others)(config).network.insert(key.name, text);
+        } else if let Some(key) = SECURITY_KEYS.iter().find(|key| **key == name) {
+            self.log_no_effect(name);
+            (self.others)(config).network.insert(key, text);
         } else if let Some((_, instead)) = self.classes.iter().find(|(key, _)| *key == name) {
-            if !is_none(text) {
+            if !is_no_class(text) {
                 tracing::warn!(key = name, class = text, "{name} names Java classes and is ignored; {instead}");
             }
         } else {
@@ -112,7 +112,7 @@ impl<C> ClientKeys<C> {
         Ok(())
     }
 
-    fn tell_no_effect(&self, name: &str) {
+    fn log_no_effect(&self, name: &str) {
         let client = self.client;
         tracing::info!(key = name, "{name} has no effect on a {client} that is in the same process as its broker");
     }
@@ -120,14 +120,14 @@ impl<C> ClientKeys<C> {
     /// Returns the known key of which `name` could be a typo, or an empty string if there is none.
     fn nearest(&self, name: &str) -> &'static str {
         let fields = self.fields.iter().map(|key| key.name);
-        let kept = KEPT.iter().map(|key| key.name).chain(SECURITY.iter().copied());
+        let network = NETWORK_KEYS.iter().map(|key| key.name).chain(SECURITY_KEYS.iter().copied());
         let classes = self.classes.iter().map(|(key, _)| *key);
-        keys::nearest(fields.chain(classes).chain(kept).map(|key| (key, key)), name).unwrap_or_default()
+        keys::nearest(fields.chain(classes).chain(network).map(|key| (key, key)), name).unwrap_or_default()
     }
 }
 
 /// Returns whether the value of a class-valued key is empty or `null`.
-pub(in crate::config) fn is_none(text: &str) -> bool {
+pub(in crate::config) fn is_no_class(text: &str) -> bool {
     matches!(text.trim(), "" | "null")
 }
 
@@ -135,61 +135,75 @@ pub(in crate::config) fn is_none(text: &str) -> bool {
 /// member id is the client id plus 37 characters.
 pub(in crate::config) const NAME_LEN_MAX: usize = 32_700;
 
-pub(in crate::config) fn is_name(name: &str) -> bool {
+pub(in crate::config) fn is_valid_client_name(name: &str) -> bool {
     name.len() <= NAME_LEN_MAX
 }
 
 /// A network key of Kafka's clients. Its value is validated and stored as text, and `to_properties` returns it.
-struct Kept {
+struct NetworkKey {
     name: &'static str,
     range: &'static str,
     accepts: fn(&str) -> bool,
 }
 
-const fn kept(name: &'static str, range: &'static str, accepts: fn(&str) -> bool) -> Kept {
-    Kept { name, range, accepts }
+const fn network_key(name: &'static str, range: &'static str, accepts: fn(&str) -> bool) -> NetworkKey {
+    NetworkKey { name, range, accepts }
 }
 
 /// The network keys, with the ranges from Kafka's `ProducerConfig.configDef` and `ConsumerConfig.configDef`.
-const KEPT: &[Kept] = &[
-    kept("bootstrap.servers", "a list that is not empty", |text| {
+const NETWORK_KEYS: &[NetworkKey] = &[
+    network_key("bootstrap.servers", "a list that is not empty", |text| {
         text.split(',').any(|server| !server.trim().is_empty())
     }),
-    kept("bootstrap.resolve.timeout.ms", "0 to 9223372036854775807 milliseconds", |text| is_in(text, 0, i64::MAX)),
-    kept("client.dns.lookup", "use_all_dns_ips or resolve_canonical_bootstrap_servers_only", |text| {
+    network_key("bootstrap.resolve.timeout.ms", "0 to 9223372036854775807 milliseconds", |text| {
+        is_integer_in_range(text, 0, i64::MAX)
+    }),
+    network_key("client.dns.lookup", "use_all_dns_ips or resolve_canonical_bootstrap_servers_only", |text| {
         ["use_all_dns_ips", "resolve_canonical_bootstrap_servers_only"].contains(&text)
     }),
-    kept("send.buffer.bytes", "-1 to 2147483647 bytes", |text| is_in(text, -1, I32_MAX as i64)),
-    kept("receive.buffer.bytes", "-1 to 2147483647 bytes", |text| is_in(text, -1, I32_MAX as i64)),
-    kept("reconnect.backoff.ms", "0 to 9223372036854775807 milliseconds", |text| is_in(text, 0, i64::MAX)),
-    kept("reconnect.backoff.max.ms", "0 to 9223372036854775807 milliseconds", |text| is_in(text, 0, i64::MAX)),
-    kept("socket.connection.setup.timeout.ms", "a number of milliseconds", |text| is_in(text, i64::MIN, i64::MAX)),
-    kept("socket.connection.setup.timeout.max.ms", "a number of milliseconds", |text| is_in(text, i64::MIN, i64::MAX)),
-    kept("connections.max.idle.ms", "a number of milliseconds", |text| is_in(text, i64::MIN, i64::MAX)),
-    kept("metadata.recovery.strategy", "rebootstrap or none", |text| {
+    network_key("send.buffer.bytes", "-1 to 2147483647 bytes", |text| is_integer_in_range(text, -1, I32_MAX as i64)),
+    network_key("receive.buffer.bytes", "-1 to 2147483647 bytes", |text| is_integer_in_range(text, -1, I32_MAX as i64)),
+    network_key("reconnect.backoff.ms", "0 to 9223372036854775807 milliseconds", |text| {
+        is_integer_in_range(text, 0, i64::MAX)
+    }),
+    network_key("reconnect.backoff.max.ms", "0 to 9223372036854775807 milliseconds", |text| {
+        is_integer_in_range(text, 0, i64::MAX)
+    }),
+    network_key("socket.connection.setup.timeout.ms", "a number of milliseconds", |text| {
+        is_integer_in_range(text, i64::MIN, i64::MAX)
+    }),
+    network_key("socket.connection.setup.timeout.max.ms", "a number of milliseconds", |text| {
+        is_integer_in_range(text, i64::MIN, i64::MAX)
+    }),
+    network_key("connections.max.idle.ms", "a number of milliseconds", |text| {
+        is_integer_in_range(text, i64::MIN, i64::MAX)
+    }),
+    network_key("metadata.recovery.strategy", "rebootstrap or none", |text| {
         ["rebootstrap", "none"].contains(&text.to_ascii_lowercase().as_str())
     }),
-    kept("metadata.recovery.rebootstrap.trigger.ms", "0 to 9223372036854775807 milliseconds", |text| {
-        is_in(text, 0, i64::MAX)
+    network_key("metadata.recovery.rebootstrap.trigger.ms", "0 to 9223372036854775807 milliseconds", |text| {
+        is_integer_in_range(text, 0, i64::MAX)
     }),
-    kept("metadata.cluster.check.enable", "true or false", is_bool),
-    kept("enable.metrics.push", "true or false", is_bool),
-    kept("metrics.num.samples", "1 to 2147483647", |text| is_in(text, 1, I32_MAX as i64)),
-    kept("metrics.sample.window.ms", "0 to 9223372036854775807 milliseconds", |text| is_in(text, 0, i64::MAX)),
-    kept("metrics.recording.level", "INFO, DEBUG or TRACE", |text| ["INFO", "DEBUG", "TRACE"].contains(&text)),
-    kept("metric.reporters", "any text", |_| true),
-    kept("config.providers", "any text", |_| true),
-    kept("security.protocol", "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL", |text| {
+    network_key("metadata.cluster.check.enable", "true or false", is_bool),
+    network_key("enable.metrics.push", "true or false", is_bool),
+    network_key("metrics.num.samples", "1 to 2147483647", |text| is_integer_in_range(text, 1, I32_MAX as i64)),
+    network_key("metrics.sample.window.ms", "0 to 9223372036854775807 milliseconds", |text| {
+        is_integer_in_range(text, 0, i64::MAX)
+    }),
+    network_key("metrics.recording.level", "INFO, DEBUG or TRACE", |text| ["INFO", "DEBUG", "TRACE"].contains(&text)),
+    network_key("metric.reporters", "any text", |_| true),
+    network_key("config.providers", "any text", |_| true),
+    network_key("security.protocol", "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL", |text| {
         ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"].contains(&text.to_ascii_uppercase().as_str())
     }),
-    kept("security.providers", "any text", |_| true),
+    network_key("security.providers", "any text", |_| true),
     // Only consumers have this key.
-    kept("internal.throw.on.fetch.stable.offset.unsupported", "true or false", is_bool),
+    network_key("internal.throw.on.fetch.stable.offset.unsupported", "true or false", is_bool),
 ];
 
 /// The TLS and SASL keys, from Kafka's `ProducerConfig.configNames` and `ConsumerConfig.configNames`. Their values are
 /// stored without validation.
-const SECURITY: &[&str] = &[
+const SECURITY_KEYS: &[&str] = &[
     "sasl.client.callback.handler.class",
     "sasl.jaas.config",
     "sasl.kerberos.kinit.cmd",

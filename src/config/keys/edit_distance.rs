@@ -4,20 +4,20 @@
 const LETTERS_MAX: usize = 200;
 
 /// One edit is allowed for each this many characters of the longer name.
-const LETTERS_PER_MISTAKE: usize = 4;
+const LETTERS_PER_EDIT: usize = 4;
 
 /// The maximum number of edits that still counts as a typo.
-const MISTAKES_MAX: usize = 3;
+const EDITS_MAX: usize = 3;
 
 /// Returns the edit distance from `typed` to `meant`, or `None` if it is too large for a typo. Only letters and digits
 /// are compared, ignoring case. Anagrams have distance 0, so `groupId` and `id-group` both match `group.id`.
-pub(crate) fn mistakes(typed: &str, meant: &str) -> Option<usize> {
+pub(crate) fn typo_distance(typed: &str, meant: &str) -> Option<usize> {
     let (typed, meant) = (letters(typed), letters(meant));
     if sorted(&typed) == sorted(&meant) {
         return Some(0);
     }
-    let allowed = (typed.len().max(meant.len()) / LETTERS_PER_MISTAKE).clamp(1, MISTAKES_MAX);
-    Some(edits(&typed, &meant)).filter(|count| *count <= allowed)
+    let allowed = (typed.len().max(meant.len()) / LETTERS_PER_EDIT).clamp(1, EDITS_MAX);
+    Some(edit_distance(&typed, &meant)).filter(|count| *count <= allowed)
 }
 
 fn letters(name: &str) -> Vec<char> {
@@ -31,7 +31,7 @@ fn sorted(letters: &[char]) -> Vec<char> {
 }
 
 /// Returns the Levenshtein distance: the number of characters to insert, remove or replace to turn `from` into `to`.
-fn edits(from: &[char], to: &[char]) -> usize {
+fn edit_distance(from: &[char], to: &[char]) -> usize {
     // `row[i]` is the distance between the first i characters of `from` and the prefix of `to` processed so far.
     let mut row: Vec<usize> = (0..=from.len()).collect();
     for (seen, letter) in to.iter().enumerate() {
@@ -58,14 +58,14 @@ mod tests {
         for (from, to, count) in
             [("", "", 0), ("abc", "", 3), ("", "abc", 3), ("kitten", "sitting", 3), ("flaw", "lawn", 2), ("é", "e", 1)]
         {
-            assert_eq!(edits(&letters(from), &letters(to)), count, "{from} {to}");
+            assert_eq!(edit_distance(&letters(from), &letters(to)), count, "{from} {to}");
         }
     }
 
     #[test]
     fn only_plausible_typos_match() {
         for same in ["group_id", "groupId", "group-id", "GROUP.ID", "id.group", "gruop.id"] {
-            assert_eq!(mistakes(same, "group.id"), Some(0), "{same}");
+            assert_eq!(typo_distance(same, "group.id"), Some(0), "{same}");
         }
         for (typed, meant, count) in [
             ("lingr.ms", "linger.ms", 1),
@@ -73,7 +73,7 @@ mod tests {
             ("log.segment.bytes", "segment.bytes", 3),
             ("ack", "acks", 1),
         ] {
-            assert_eq!(mistakes(typed, meant), Some(count), "{typed}");
+            assert_eq!(typo_distance(typed, meant), Some(count), "{typed}");
         }
         for (typed, meant) in [
             ("node.id", "group.id"),
@@ -82,8 +82,8 @@ mod tests {
             ("group.share.session.timeout.ms", "group.max.session.timeout.ms"),
             ("schema.registry.url", "metric.reporters"),
         ] {
-            assert_eq!(mistakes(typed, meant), None, "{typed}");
+            assert_eq!(typo_distance(typed, meant), None, "{typed}");
         }
-        assert_eq!(mistakes(&"x".repeat(1 << 20), "acks"), None);
+        assert_eq!(typo_distance(&"x".repeat(1 << 20), "acks"), None);
     }
 }

@@ -15,8 +15,8 @@ pub(super) mod other;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use self::edit_distance::mistakes;
-use self::other::OtherKeys;
+use self::edit_distance::typo_distance;
+use self::other::IgnoredKeys;
 use super::broker::config::StoreFullPolicy;
 use super::consumer::group_protocol::GroupProtocol;
 use super::consumer::isolation_level::IsolationLevel;
@@ -147,24 +147,24 @@ pub(super) fn is_int_millis(time: &Duration) -> bool {
 }
 
 /// Like [`is_int_millis`], but also rejects zero.
-pub(super) fn is_some_millis(time: &Duration) -> bool {
+pub(super) fn is_positive_int_millis(time: &Duration) -> bool {
     !time.is_zero() && is_int_millis(time)
 }
 
 /// Applies the `properties` of a topic or a broker to `config`. Ranges are checked later, by [`check`].
 pub(super) fn read<'a, C>(
     table: &'static [SettingKey<C>],
-    others: &'static OtherKeys,
+    others: &'static IgnoredKeys,
     config: &mut C,
     properties: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<()> {
-    for (name, text) in as_typed(properties) {
+    for (name, text) in normalize_properties(properties) {
         if read_one(table, config, name, text)? {
             continue;
         }
         let Some(key) = others.find(name) else {
             let near = nearest(table.iter().map(|key| (key.name, key.typo_hint)), name);
-            return Err(invalid(name, text, near.unwrap_or_else(|| (others.unknown)(name))));
+            return Err(invalid(name, text, near.unwrap_or_else(|| (others.unknown_key_hint)(name))));
         };
         if !(key.accepts)(text) {
             return Err(invalid(name, text, key.expected));
@@ -175,11 +175,11 @@ pub(super) fn read<'a, C>(
 }
 
 /// Trims whitespace and byte order marks from the properties, and drops comment lines.
-pub(super) fn as_typed<'a>(
+pub(super) fn normalize_properties<'a>(
     properties: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> impl Iterator<Item = (&'a str, &'a str)> {
-    let is_around = |letter: char| letter.is_whitespace() || letter == '\u{feff}';
-    let trimmed = properties.into_iter().map(move |(name, text)| (name.trim_matches(is_around), text.trim()));
+    let is_padding = |letter: char| letter.is_whitespace() || letter == '\u{feff}';
+    let trimmed = properties.into_iter().map(move |(name, text)| (name.trim_matches(is_padding), text.trim()));
     trimmed.filter(|(name, _)| !name.starts_with(['#', '!']))
 }
 
@@ -204,8 +204,9 @@ pub(super) fn check<C>(table: &'static [SettingKey<C>], config: &C) -> Result<()
 
 /// Returns the value paired with the key that `name` is most likely a typo of. Ties go to the longest common prefix.
 pub(super) fn nearest<T>(keys: impl Iterator<Item = (&'static str, T)>, name: &str) -> Option<T> {
-    let same_bytes = |key: &str| key.bytes().zip(name.bytes()).take_while(|(own, other)| own == other).count();
-    let near = keys.filter_map(|(key, value)| Some(((mistakes(name, key)?, Reverse(same_bytes(key))), value)));
+    let common_prefix_len = |key: &str| key.bytes().zip(name.bytes()).take_while(|(own, other)| own == other).count();
+    let near =
+        keys.filter_map(|(key, value)| Some(((typo_distance(name, key)?, Reverse(common_prefix_len(key))), value)));
     near.min_by_key(|(distance, _)| *distance).map(|(_, value)| value)
 }
 

@@ -5,16 +5,16 @@
 //! engine does not give is rejected, with the reason and the alternative. A broker-wide topic default is harmless if it
 //! agrees with the default of `TopicConfig`.
 
-use super::client::is_none;
+use super::client::is_no_class;
 use crate::config::broker::settings::BROKER_KEYS;
 use crate::config::keys::{self, I32_MAX};
 use crate::config::topic::settings::{TOPIC_KEYS, TopicConfig};
 
 /// The Kafka keys of a topic or a broker that have no field.
-pub(in crate::config) struct OtherKeys {
+pub(in crate::config) struct IgnoredKeys {
     rows: &'static [IgnoredKey],
     /// Returns the `expected` text of the error for a key that is not in `rows` either.
-    pub(in crate::config) unknown: fn(&str) -> &'static str,
+    pub(in crate::config) unknown_key_hint: fn(&str) -> &'static str,
 }
 
 /// A Kafka key that is recognized but has no field.
@@ -29,11 +29,12 @@ pub(in crate::config) struct IgnoredKey {
     pub(in crate::config) reason: &'static str,
 }
 
-impl OtherKeys {
+impl IgnoredKeys {
     /// Returns the row for the key `name`: an exact match, or else a prefix match.
     pub(in crate::config) fn find(&self, name: &str) -> Option<&'static IgnoredKey> {
-        let begins = |key: &&IgnoredKey| key.name.strip_suffix('*').is_some_and(|begin| name.starts_with(begin));
-        self.rows.iter().find(|key| key.name == name).or_else(|| self.rows.iter().find(begins))
+        let matches_prefix =
+            |key: &&IgnoredKey| key.name.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix));
+        self.rows.iter().find(|key| key.name == name).or_else(|| self.rows.iter().find(matches_prefix))
     }
 }
 
@@ -69,18 +70,20 @@ macro_rules! for_topics {
 }
 
 /// The topic keys without a field, from Kafka's `TopicConfig`.
-pub(in crate::config) const OTHER_TOPIC_KEYS: OtherKeys = OtherKeys {
+pub(in crate::config) const IGNORED_TOPIC_KEYS: IgnoredKeys = IgnoredKeys {
     rows: &[
-        ignored_key("min.insync.replicas", ONE_COPY, is_one),
+        ignored_key("min.insync.replicas", NOT_REPLICATED, is_one),
         ignored_key("unclean.leader.election.enable", "true or false", is_bool),
         IgnoredKey {
-            reason: OTHER_WAY,
-            ..ignored_key("segment.index.bytes", "4 to 2147483647 bytes", |text| is_in(text, 4, I32_MAX as i64))
+            reason: KAFKA_INTERNALS,
+            ..ignored_key("segment.index.bytes", "4 to 2147483647 bytes", |text| {
+                is_integer_in_range(text, 4, I32_MAX as i64)
+            })
         },
         IgnoredKey {
-            reason: OTHER_WAY,
+            reason: KAFKA_INTERNALS,
             ..ignored_key("file.delete.delay.ms", "0 to 9223372036854775807 milliseconds", |text| {
-                is_in(text, 0, i64::MAX)
+                is_integer_in_range(text, 0, i64::MAX)
             })
         },
         no_effect("leader.replication.throttled.replicas"),
@@ -88,13 +91,20 @@ pub(in crate::config) const OTHER_TOPIC_KEYS: OtherKeys = OtherKeys {
         ignored_key("remote.storage.enable", "false, because all segments stay on this disk", is_false),
         ignored_key("remote.log.copy.disable", "true or false", is_bool),
         ignored_key("remote.log.delete.on.disable", "true or false", is_bool),
-        ignored_key("local.retention.ms", "-2 to 9223372036854775807 milliseconds", |text| is_in(text, -2, i64::MAX)),
-        ignored_key("local.retention.bytes", "-2 to 9223372036854775807 bytes", |text| is_in(text, -2, i64::MAX)),
+        ignored_key("local.retention.ms", "-2 to 9223372036854775807 milliseconds", |text| {
+            is_integer_in_range(text, -2, i64::MAX)
+        }),
+        ignored_key("local.retention.bytes", "-2 to 9223372036854775807 bytes", |text| {
+            is_integer_in_range(text, -2, i64::MAX)
+        }),
         // Kafka removed these two keys in version 4.
-        IgnoredKey { reason: OTHER_WAY, ..ignored_key("message.downconversion.enable", "true or false", is_bool) },
-        no_effect_because("message.format.version", OTHER_WAY),
+        IgnoredKey {
+            reason: KAFKA_INTERNALS,
+            ..ignored_key("message.downconversion.enable", "true or false", is_bool)
+        },
+        no_effect_because("message.format.version", KAFKA_INTERNALS),
     ],
-    unknown: |name| {
+    unknown_key_hint: |name| {
         if BROKER_KEYS.iter().any(|key| key.name == name) {
             "another key: it is a broker setting, so set it in BrokerConfig"
         } else {
@@ -104,7 +114,7 @@ pub(in crate::config) const OTHER_TOPIC_KEYS: OtherKeys = OtherKeys {
 };
 
 /// The broker keys without a field.
-pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
+pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
     rows: &[
         // Decisions that belong to the embedding application.
         ignored_key(
@@ -121,28 +131,36 @@ pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
         ignored_key(
             "authorizer.class.name",
             "no class, because in-process clients are not subject to authorization",
-            is_none,
+            is_no_class,
         ),
-        ignored_key("create.topic.policy.class.name", NO_POLICY, is_none),
-        ignored_key("alter.config.policy.class.name", NO_POLICY, is_none),
+        ignored_key("create.topic.policy.class.name", NO_POLICY, is_no_class),
+        ignored_key("alter.config.policy.class.name", NO_POLICY, is_no_class),
         no_effect_because("log.dir", DIRECTORY),
         no_effect_because("log.dirs", DIRECTORY),
         no_effect_because("num.partitions", "the partition count is an argument of Broker::create_topic"),
         // Replication.
-        ignored_key("default.replication.factor", ONE_COPY, is_one),
-        ignored_key("offsets.topic.replication.factor", ONE_COPY, is_one),
-        ignored_key("min.insync.replicas", ONE_COPY, is_one),
+        ignored_key("default.replication.factor", NOT_REPLICATED, is_one),
+        ignored_key("offsets.topic.replication.factor", NOT_REPLICATED, is_one),
+        ignored_key("min.insync.replicas", NOT_REPLICATED, is_one),
         ignored_key("remote.log.storage.system.enable", "false, because all segments stay on this disk", is_false),
         // Broker-wide topic defaults. Rolling segments earlier than requested is harmless.
         for_topics!("log.retention.ms", "604800000", "retention", |text| is_default("retention.ms", text)),
-        for_topics!("log.retention.minutes", "10080", "retention", |text| is_in(text, 10_080, 10_080)),
-        for_topics!("log.retention.hours", "168", "retention", |text| is_in(text, 168, 168)),
+        for_topics!("log.retention.minutes", "10080", "retention", |text| is_integer_in_range(text, 10_080, 10_080)),
+        for_topics!("log.retention.hours", "168", "retention", |text| is_integer_in_range(text, 168, 168)),
         for_topics!("log.retention.bytes", "-1", "retention_bytes", |text| is_default("retention.bytes", text)),
         for_topics!("log.segment.bytes", "134217728 or more", "segment_bytes", |text| {
-            is_in(text, 134_217_728, I32_MAX as i64)
+            is_integer_in_range(text, 134_217_728, I32_MAX as i64)
         }),
-        for_topics!("log.roll.ms", "604800000 or more", "segment_age", |text| is_in(text, 604_800_000, i64::MAX)),
-        for_topics!("log.roll.hours", "168 or more", "segment_age", |text| is_in(text, 168, I32_MAX as i64)),
+        for_topics!("log.roll.ms", "604800000 or more", "segment_age", |text| is_integer_in_range(
+            text,
+            604_800_000,
+            i64::MAX
+        )),
+        for_topics!("log.roll.hours", "168 or more", "segment_age", |text| is_integer_in_range(
+            text,
+            168,
+            I32_MAX as i64
+        )),
         for_topics!("log.cleanup.policy", "delete", "cleanup_policy", |text| is_default("cleanup.policy", text)),
         for_topics!("message.max.bytes", "1048588", "max_message_bytes", |text| is_default("max.message.bytes", text)),
         for_topics!("log.message.timestamp.type", "CreateTime", "message_timestamp_type", |text| {
@@ -179,31 +197,31 @@ pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
         no_effect_because("log.preallocate", "each topic has its own TopicConfig::preallocate"),
         no_effect_because("log.roll.jitter.*", "each topic has its own TopicConfig::segment_jitter"),
         // Tuning of Kafka's internals.
-        no_effect_because("background.threads", OTHER_WAY),
-        no_effect_because("config.providers", OTHER_WAY),
-        no_effect_because("delete.records.purgatory.*", OTHER_WAY),
-        no_effect_because("fetch.purgatory.*", OTHER_WAY),
-        no_effect_because("group.coordinator.*", OTHER_WAY),
-        no_effect_because("internal.metadata.*", OTHER_WAY),
-        no_effect_because("log.cleaner.io.buffer.size", OTHER_WAY),
-        no_effect_because("log.cleaner.threads", OTHER_WAY),
-        no_effect_because("log.dir.failure.timeout.ms", OTHER_WAY),
-        no_effect_because("log.flush.scheduler.interval.ms", OTHER_WAY),
-        no_effect_because("log.flush.start.offset.checkpoint.interval.ms", OTHER_WAY),
-        no_effect_because("log.index.size.max.bytes", OTHER_WAY),
-        no_effect_because("log.initial.task.delay.ms", OTHER_WAY),
-        no_effect_because("log.segment.delete.delay.ms", OTHER_WAY),
-        no_effect_because("num.recovery.threads.per.data.dir", OTHER_WAY),
-        no_effect_because("offsets.load.buffer.size", OTHER_WAY),
-        no_effect_because("offsets.topic.compression.codec", OTHER_WAY),
-        no_effect_because("offsets.topic.segment.bytes", OTHER_WAY),
-        no_effect_because("producer.id.expiration.check.interval.ms", OTHER_WAY),
-        no_effect_because("producer.purgatory.*", OTHER_WAY),
-        no_effect_because("server.max.startup.time.ms", OTHER_WAY),
-        no_effect_because("unstable.*", OTHER_WAY),
-        no_effect_because("log.message.downconversion.enable", OTHER_WAY), // Kafka removed this key and the next in version 4
-        no_effect_because("log.message.format.version", OTHER_WAY),
-        no_effect_because("offsets.commit.required.acks", OTHER_WAY),
+        no_effect_because("background.threads", KAFKA_INTERNALS),
+        no_effect_because("config.providers", KAFKA_INTERNALS),
+        no_effect_because("delete.records.purgatory.*", KAFKA_INTERNALS),
+        no_effect_because("fetch.purgatory.*", KAFKA_INTERNALS),
+        no_effect_because("group.coordinator.*", KAFKA_INTERNALS),
+        no_effect_because("internal.metadata.*", KAFKA_INTERNALS),
+        no_effect_because("log.cleaner.io.buffer.size", KAFKA_INTERNALS),
+        no_effect_because("log.cleaner.threads", KAFKA_INTERNALS),
+        no_effect_because("log.dir.failure.timeout.ms", KAFKA_INTERNALS),
+        no_effect_because("log.flush.scheduler.interval.ms", KAFKA_INTERNALS),
+        no_effect_because("log.flush.start.offset.checkpoint.interval.ms", KAFKA_INTERNALS),
+        no_effect_because("log.index.size.max.bytes", KAFKA_INTERNALS),
+        no_effect_because("log.initial.task.delay.ms", KAFKA_INTERNALS),
+        no_effect_because("log.segment.delete.delay.ms", KAFKA_INTERNALS),
+        no_effect_because("num.recovery.threads.per.data.dir", KAFKA_INTERNALS),
+        no_effect_because("offsets.load.buffer.size", KAFKA_INTERNALS),
+        no_effect_because("offsets.topic.compression.codec", KAFKA_INTERNALS),
+        no_effect_because("offsets.topic.segment.bytes", KAFKA_INTERNALS),
+        no_effect_because("producer.id.expiration.check.interval.ms", KAFKA_INTERNALS),
+        no_effect_because("producer.purgatory.*", KAFKA_INTERNALS),
+        no_effect_because("server.max.startup.time.ms", KAFKA_INTERNALS),
+        no_effect_because("unstable.*", KAFKA_INTERNALS),
+        no_effect_because("log.message.downconversion.enable", KAFKA_INTERNALS), // Kafka removed this key and the next in version 4
+        no_effect_because("log.message.format.version", KAFKA_INTERNALS),
+        no_effect_because("offsets.commit.required.acks", KAFKA_INTERNALS),
         // Networking and clusters.
         no_effect("advertised.*"),
         no_effect("allow.everyone.if.no.acl.found"),
@@ -265,7 +283,7 @@ pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
         no_effect_because("share.*", "the state of share groups is in this process and is not replicated"),
         no_effect_because("group.streams.*", "this version does not support Kafka Streams groups"),
     ],
-    unknown: |name| {
+    unknown_key_hint: |name| {
         if TOPIC_KEYS.iter().any(|key| key.name == name) {
             "another key: it is a topic setting, so set it in the TopicConfig that Broker::create_topic takes"
         } else {
@@ -274,10 +292,10 @@ pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
     },
 };
 
-const ONE_COPY: &str = "1, because partitions are not replicated";
+const NOT_REPLICATED: &str = "1, because partitions are not replicated";
 const NO_POLICY: &str = "no class, because the application decides which topics it creates";
 const DIRECTORY: &str = "the directory is an argument of Broker::open";
-const OTHER_WAY: &str = "it tunes Kafka internals that do not exist here";
+const KAFKA_INTERNALS: &str = "it tunes Kafka internals that do not exist here";
 const OWN_COORDINATOR: &str = "the transaction coordinator is in this process and needs no tuning";
 
 /// Returns whether `text` is the default value of the topic key `key`.
@@ -286,7 +304,7 @@ fn is_default(key: &str, text: &str) -> bool {
     matches!(keys::read_one(TOPIC_KEYS, &mut config, key, text), Ok(true)) && config == TopicConfig::new()
 }
 
-pub(in crate::config) fn is_in(text: &str, low: i64, high: i64) -> bool {
+pub(in crate::config) fn is_integer_in_range(text: &str, low: i64, high: i64) -> bool {
     text.parse().is_ok_and(|number: i64| (low..=high).contains(&number))
 }
 
@@ -303,12 +321,12 @@ fn is_false(text: &str) -> bool {
 }
 
 fn is_one(text: &str) -> bool {
-    is_in(text, 1, 1)
+    is_integer_in_range(text, 1, 1)
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::config::logged;
+    use crate::config::capture_log;
     use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 
     /// The keys that Kafka's stock `server.properties` files set, from version 3 with ZooKeeper to version 4.
@@ -347,7 +365,7 @@ mod tests {
     #[test]
     fn stock_server_properties_are_accepted_and_ignored_keys_are_logged() {
         assert_eq!(BrokerConfig::from_properties(STOCK.iter().copied()).unwrap(), BrokerConfig::new());
-        let lines = logged(|| BrokerConfig::from_properties(STOCK.iter().copied()).map(drop));
+        let lines = capture_log(|| BrokerConfig::from_properties(STOCK.iter().copied()).map(drop));
         assert_eq!(lines.len(), STOCK.len());
         for (line, (key, _)) in lines.iter().zip(STOCK) {
             assert!(line.starts_with(&format!("INFO {key} has no effect: ")), "{line}");
@@ -357,7 +375,7 @@ mod tests {
         assert_eq!(line("log.dirs"), "INFO log.dirs has no effect: the directory is an argument of Broker::open");
         assert!(line("log.retention.hours").ends_with("each topic has its own TopicConfig::retention"));
         let used = [("log.retention.check.interval.ms", "300000"), ("group.initial.rebalance.delay.ms", "0")];
-        assert!(logged(|| BrokerConfig::from_properties(used).map(drop)).is_empty());
+        assert!(capture_log(|| BrokerConfig::from_properties(used).map(drop)).is_empty());
     }
 
     /// The fixture lists all broker keys of Kafka 4.2.1 with their defaults, from `KafkaConfig.configDef`.
@@ -365,15 +383,15 @@ mod tests {
     fn every_kafka_broker_default_is_accepted_or_rejected_with_a_reason() {
         let all = include_str!("../../../tests/fixtures/kafka_broker_keys.tsv").lines();
         let all = all.map(|line| line.split_once('\t').unwrap());
-        let refused = all.filter_map(|property| BrokerConfig::from_properties([property]).err());
-        let refused: Vec<_> = refused.map(|error| error.to_string()).collect();
+        let rejected = all.filter_map(|property| BrokerConfig::from_properties([property]).err());
+        let rejected: Vec<_> = rejected.map(|error| error.to_string()).collect();
         let expected = [
             "auto.create.topics.enable cannot be true: expected false, because topics are created only by ",
             "group.consumer.migration.policy cannot be bidirectional: expected disabled, because ",
             "offsets.topic.replication.factor cannot be 3: expected 1, because partitions are not replicated",
         ];
-        assert_eq!(refused.len(), expected.len(), "{refused:#?}");
-        assert!(refused.iter().zip(expected).all(|(error, expected)| error.starts_with(expected)), "{refused:#?}");
+        assert_eq!(rejected.len(), expected.len(), "{rejected:#?}");
+        assert!(rejected.iter().zip(expected).all(|(error, expected)| error.starts_with(expected)), "{rejected:#?}");
     }
 
     #[test]
@@ -383,7 +401,7 @@ mod tests {
         assert_eq!(config, TopicConfig::new().retention(Some(std::time::Duration::from_millis(5))));
         let expected = "has no effect: there is one broker, and it is in this process";
         assert_eq!(
-            logged(|| TopicConfig::from_properties(rows).map(drop)),
+            capture_log(|| TopicConfig::from_properties(rows).map(drop)),
             [format!("INFO min.insync.replicas {expected}"), format!("INFO unclean.leader.election.enable {expected}")]
         );
     }

@@ -45,7 +45,7 @@ impl ProducerConfig {
     /// - [`UnsupportedVersion`](ErrorKind::UnsupportedVersion) for a `transactional.id` with two-phase commit.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ProducerConfig::new();
-        for (name, text) in keys::as_typed(properties) {
+        for (name, text) in keys::normalize_properties(properties) {
             other_keys::read_one(&mut config, name, text)?;
         }
         config.validate()?;
@@ -97,7 +97,9 @@ impl ProducerConfig {
     }
 
     fn check_delivery_timeout(&self) -> Result<()> {
-        let Some(time) = self.delivery_timeout.filter(|time| *time < self.linger_and_request()) else { return Ok(()) };
+        let Some(time) = self.delivery_timeout.filter(|time| *time < self.min_delivery_timeout()) else {
+            return Ok(());
+        };
         let expected = "at least the sum of linger.ms and request.timeout.ms";
         Err(invalid("delivery.timeout.ms", &whole_millis(time).to_string(), expected))
     }
@@ -152,7 +154,7 @@ impl ProducerConfig {
     }
 
     /// Returns the sum of `linger.ms` and `request.timeout.ms`, which is how long a batch can take without any retry.
-    fn linger_and_request(&self) -> Duration {
+    fn min_delivery_timeout(&self) -> Duration {
         self.get_linger().saturating_add(self.request_timeout).min(INT_MAX)
     }
 }
@@ -207,7 +209,7 @@ impl ProducerConfig {
     }
 
     pub(crate) fn get_delivery_timeout(&self) -> Duration {
-        self.delivery_timeout.unwrap_or_else(|| DELIVERY_TIMEOUT_DEFAULT.max(self.linger_and_request()))
+        self.delivery_timeout.unwrap_or_else(|| DELIVERY_TIMEOUT_DEFAULT.max(self.min_delivery_timeout()))
     }
 
     /// Returns `linger.ms`, capped at `i32::MAX` milliseconds so that it can be added to any `Instant`. Follows Kafka's

@@ -2,11 +2,11 @@
 
 use super::settings::{PRODUCER_KEYS, ProducerConfig};
 use crate::client::RoundRobinPartitioner;
-use crate::config::keys::client::{ClientKeys, is_none};
+use crate::config::keys::client::{ClientKeys, is_no_class};
 use crate::config::keys::{self, invalid};
 use crate::error::Result;
 
-const PRODUCER: ClientKeys<ProducerConfig> = ClientKeys {
+const PRODUCER_CLIENT_KEYS: ClientKeys<ProducerConfig> = ClientKeys {
     client: "producer",
     fields: PRODUCER_KEYS,
     no_effect: &[
@@ -32,7 +32,7 @@ pub(super) fn read_one(config: &mut ProducerConfig, name: &str, text: &str) -> R
     if name == PARTITIONER_CLASS {
         return read_partitioner(config, text);
     }
-    PRODUCER.read_one(config, name, text)
+    PRODUCER_CLIENT_KEYS.read_one(config, name, text)
 }
 
 /// Returns all properties of `config`: first the keys that have a field, then the stored network keys.
@@ -41,7 +41,7 @@ pub(super) fn write(config: &ProducerConfig) -> Vec<(&'static str, String)> {
     if config.round_robin_by_name {
         properties.push((PARTITIONER_CLASS, ROUND_ROBIN.to_owned()));
     }
-    properties.extend(config.others.kept.0.iter().cloned());
+    properties.extend(config.others.network.0.iter().cloned());
     properties
 }
 
@@ -52,7 +52,7 @@ fn read_partitioner(config: &mut ProducerConfig, text: &str) -> Result<()> {
     let is_round_robin = class.strip_prefix(PACKAGE).unwrap_or(class) == ROUND_ROBIN;
     if is_round_robin {
         config.set_partitioner(RoundRobinPartitioner::new());
-    } else if is_none(class) {
+    } else if is_no_class(class) {
         config.partitioner = None;
     } else {
         return Err(invalid(PARTITIONER_CLASS, text, EXPECTED));

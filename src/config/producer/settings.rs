@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::acks::Acks;
 use crate::client::{Partitioner, ProducerInterceptor};
-use crate::config::keys::client::{OtherProperties, is_name};
+use crate::config::keys::client::{OtherProperties, is_valid_client_name};
 use crate::config::keys::{I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, satisfies, settings};
 use crate::config::topic::config::in_whole_millis;
 #[cfg(doc)]
@@ -218,12 +218,12 @@ settings! {
         fn retry_backoff_max(time: Duration) = in_whole_millis(time);
 
         /// `client.id`: the name of the producer in logs. Default `producer-<n>`.
-        "client.id" in "at most 32700 bytes" if |id| is_name(id);
+        "client.id" in "at most 32700 bytes" if |id| is_valid_client_name(id);
         client_id: String = String::new();
         fn client_id(id: impl Into<String>) = id.into();
 
         /// `client.rack`: default empty. No effect: there are no racks.
-        "client.rack" in "at most 32700 bytes" if |rack| is_name(rack);
+        "client.rack" in "at most 32700 bytes" if |rack| is_valid_client_name(rack);
         client_rack: String = String::new();
         fn client_rack(rack: impl Into<String>) = rack.into();
     } without keys {

@@ -14,7 +14,7 @@ use crate::types::Compression;
 const MS: Duration = Duration::from_millis(1);
 
 /// A non-default value for every key that has a field. `transactional.id` and two-phase commit are tested separately.
-const OTHER_VALUES: &[(&str, &str)] = &[
+const NON_DEFAULT_VALUES: &[(&str, &str)] = &[
     ("acks", "1"),
     ("enable.idempotence", "false"),
     ("retries", "7"),
@@ -51,7 +51,7 @@ fn read(properties: &[(&str, &str)]) -> Result<ProducerConfig> {
     ProducerConfig::from_properties(properties.iter().copied())
 }
 
-fn refusal(properties: &[(&str, &str)]) -> String {
+fn config_error(properties: &[(&str, &str)]) -> String {
     let error = read(properties).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidConfig { .. }), "{error}");
     error.to_string()
@@ -70,11 +70,11 @@ fn empty_properties_give_valid_defaults() {
 fn every_key_round_trips_through_properties() {
     let missing = ["transactional.id", "transaction.two.phase.commit.enable"];
     let names = PRODUCER_KEYS.iter().map(|key| key.name).filter(|name| !missing.contains(name));
-    assert!(OTHER_VALUES.iter().map(|(key, _)| *key).eq(names));
-    let written = read(OTHER_VALUES).unwrap().to_properties();
+    assert!(NON_DEFAULT_VALUES.iter().map(|(key, _)| *key).eq(names));
+    let written = read(NON_DEFAULT_VALUES).unwrap().to_properties();
     let but_two_phase = written.into_iter().filter(|(key, _)| !missing.contains(key));
-    assert_eq!(but_two_phase.collect::<Vec<_>>(), owned(OTHER_VALUES));
-    for &(key, value) in OTHER_VALUES {
+    assert_eq!(but_two_phase.collect::<Vec<_>>(), owned(NON_DEFAULT_VALUES));
+    for &(key, value) in NON_DEFAULT_VALUES {
         let context = [("enable.idempotence", "false"), (key, value)];
         let text = read(&context).unwrap().to_properties();
         assert!(text.contains(&(key, value.to_owned())), "{key}");
@@ -116,7 +116,7 @@ fn properties_and_setters_set_the_same_fields() {
         .retry_backoff_max(20 * MS)
         .client_id("billing")
         .client_rack("a");
-    assert_eq!(read(OTHER_VALUES).unwrap().to_properties(), set.to_properties());
+    assert_eq!(read(NON_DEFAULT_VALUES).unwrap().to_properties(), set.to_properties());
     assert_eq!(set.get_acks(), Acks::Leader);
     assert!(!set.get_enable_idempotence());
     assert_eq!(set.get_retries(), 7);
@@ -172,9 +172,9 @@ fn range_bounds_are_enforced_for_every_key() {
             let config = with(accepted).unwrap();
             assert!(config.to_properties().contains(&(key_of(&config, key), accepted.to_owned())), "{key}={accepted}");
         }
-        for refused in [below, above] {
-            let error = with(refused).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("{key} cannot be {refused}: expected ")), "{error}");
+        for rejected in [below, above] {
+            let error = with(rejected).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("{key} cannot be {rejected}: expected ")), "{error}");
             assert!(error.contains(lowest) && error.contains(highest), "{error}");
         }
     }
@@ -202,7 +202,10 @@ fn text_values_are_parsed_as_in_kafka() {
         ("enable.metrics.push", "1"),
         ("security.protocol", "TLS"),
     ] {
-        assert!(refusal(&[(key, wrong)]).starts_with(&format!("{key} cannot be {wrong}: expected ")), "{key}={wrong}");
+        assert!(
+            config_error(&[(key, wrong)]).starts_with(&format!("{key} cannot be {wrong}: expected ")),
+            "{key}={wrong}"
+        );
     }
     assert_eq!(read(&[("linger.ms", " 7 "), ("linger.ms", "8")]).unwrap().get_linger(), 8 * MS);
 }
@@ -247,7 +250,7 @@ fn check_rejects_out_of_range_setter_values() {
 fn delivery_timeout_must_cover_linger_and_request_timeout() {
     let expected = "at least the sum of linger.ms and request.timeout.ms";
     let short = [("delivery.timeout.ms", "30004")];
-    assert_eq!(refusal(&short), format!("delivery.timeout.ms cannot be 30004: expected {expected}"));
+    assert_eq!(config_error(&short), format!("delivery.timeout.ms cannot be 30004: expected {expected}"));
     read(&[("delivery.timeout.ms", "30005")]).unwrap();
     assert!(ProducerConfig::new().delivery_timeout(Duration::ZERO).check().is_err());
     // If delivery.timeout.ms is not set, its default is raised instead.
@@ -298,7 +301,7 @@ fn idempotence_restricts_acks_retries_and_in_flight_requests() {
         }
     }
     // Kafka checks the in-flight limit before it turns the default idempotence off.
-    assert!(refusal(&[("acks", "1"), (in_flight, "6")]).starts_with(in_flight));
+    assert!(config_error(&[("acks", "1"), (in_flight, "6")]).starts_with(in_flight));
 }
 
 #[test]
@@ -308,12 +311,14 @@ fn transactions_require_idempotence_and_reject_two_phase_commit() {
     assert!(error.to_string().contains("two.phase"));
     assert_eq!(error.kafka_code(), 35);
     ProducerConfig::new().transactional_id("x").check().unwrap();
-    assert!(refusal(&[("transactional.id", "x"), ("acks", "1")]).starts_with("transactional.id cannot be x"));
+    assert!(config_error(&[("transactional.id", "x"), ("acks", "1")]).starts_with("transactional.id cannot be x"));
     let two_phase = ("transaction.two.phase.commit.enable", "true");
     read(&[two_phase]).unwrap();
-    assert!(refusal(&[two_phase, ("transaction.timeout.ms", "5")]).starts_with("transaction.timeout.ms cannot be 5"));
     assert!(
-        refusal(&[two_phase, ("transaction.timeout.ms", "60000")]).contains("two.phase"),
+        config_error(&[two_phase, ("transaction.timeout.ms", "5")]).starts_with("transaction.timeout.ms cannot be 5")
+    );
+    assert!(
+        config_error(&[two_phase, ("transaction.timeout.ms", "60000")]).contains("two.phase"),
         "an explicit timeout must conflict even if it equals the default"
     );
     let typed = ProducerConfig::new().transaction_two_phase_commit_enable(true).transaction_timeout(MS);
@@ -382,16 +387,16 @@ fn partitioner_class_accepts_only_round_robin_and_setter_accepts_any() {
         assert_eq!(config.to_properties(), ProducerConfig::new().to_properties());
     }
     for other in ["com.example.Mine", "UniformStickyPartitioner", "com.example.RoundRobinPartitioner"] {
-        assert!(refusal(&[("partitioner.class", other)]).contains("ProducerConfig::partitioner"));
+        assert!(config_error(&[("partitioner.class", other)]).contains("ProducerConfig::partitioner"));
     }
     #[derive(Debug)]
-    struct Mine;
-    impl Partitioner for Mine {
+    struct LastPartitionPartitioner;
+    impl Partitioner for LastPartitionPartitioner {
         fn partition(&self, _: &ProducerRecord<'_>, partitions: i32) -> i32 {
             partitions - 1
         }
     }
-    let config = read(&[("partitioner.class", kafkas)]).unwrap().partitioner(Mine);
+    let config = read(&[("partitioner.class", kafkas)]).unwrap().partitioner(LastPartitionPartitioner);
     assert_eq!(config.get_partitioner().unwrap().partition(&ProducerRecord::new("t", "v"), 9), 8);
     assert_eq!(config.to_properties(), ProducerConfig::new().to_properties(), "a custom partitioner has no text form");
     assert!(ProducerConfig::new().partitioner(RoundRobinPartitioner::new()).get_partitioner().is_some());
@@ -415,9 +420,9 @@ fn interceptors_keep_their_order() {
 
 #[test]
 fn keys_without_effect_are_logged() {
-    let quiet = logged(|| read(OTHER_VALUES.get(..15).unwrap()).map(drop));
+    let quiet = capture_log(|| read(NON_DEFAULT_VALUES.get(..15).unwrap()).map(drop));
     assert_eq!(quiet, Vec::<String>::new());
-    let lines = logged(|| {
+    let lines = capture_log(|| {
         read(&[
             ("send.buffer.bytes", "1"),
             ("client.rack", "a"),
@@ -445,20 +450,20 @@ fn keys_without_effect_are_logged() {
 
 #[test]
 fn overridden_defaults_are_logged() {
-    assert_eq!(logged(|| ProducerConfig::new().check()), Vec::<String>::new());
-    let off = logged(|| ProducerConfig::new().acks(Acks::Leader).check());
+    assert_eq!(capture_log(|| ProducerConfig::new().check()), Vec::<String>::new());
+    let off = capture_log(|| ProducerConfig::new().acks(Acks::Leader).check());
     assert_eq!(off, ["INFO enable.idempotence is switched off because acks is 1"]);
-    let off = logged(|| ProducerConfig::new().retries(0).check());
+    let off = capture_log(|| ProducerConfig::new().retries(0).check());
     assert_eq!(off, ["INFO enable.idempotence is switched off because retries is 0"]);
-    assert!(logged(|| ProducerConfig::new().acks(Acks::None).enable_idempotence(false).check()).is_empty());
-    let raised = logged(|| ProducerConfig::new().linger(Duration::from_secs(2 * 60)).check());
+    assert!(capture_log(|| ProducerConfig::new().acks(Acks::None).enable_idempotence(false).check()).is_empty());
+    let raised = capture_log(|| ProducerConfig::new().linger(Duration::from_secs(2 * 60)).check());
     assert!(raised[0].starts_with("INFO delivery.timeout.ms is raised to 150000"), "{raised:?}");
 }
 
 /// Runs `work` twice, and returns the level and message of each `tracing` event that the second run emits.
-pub(crate) fn logged(work: impl Fn() -> Result<()>) -> Vec<String> {
+pub(crate) fn capture_log(work: impl Fn() -> Result<()>) -> Vec<String> {
     #[derive(Default)]
-    struct Lines(Mutex<Vec<String>>);
+    struct CapturedLines(Mutex<Vec<String>>);
 
     struct Message(String);
 
@@ -470,9 +475,9 @@ pub(crate) fn logged(work: impl Fn() -> Result<()>) -> Vec<String> {
         }
     }
 
-    struct Log(Arc<Lines>);
+    struct CapturingSubscriber(Arc<CapturedLines>);
 
-    impl tracing::Subscriber for Log {
+    impl tracing::Subscriber for CapturingSubscriber {
         fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
             true
         }
@@ -499,8 +504,8 @@ pub(crate) fn logged(work: impl Fn() -> Result<()>) -> Vec<String> {
     // If another thread registers a `tracing` callsite just as a subscriber is installed, the callsite stays disabled
     // until the next subscriber. Running `work` once beforehand registers all its callsites.
     work().unwrap();
-    let lines = Arc::new(Lines::default());
-    tracing::subscriber::with_default(Log(Arc::clone(&lines)), work).unwrap();
+    let lines = Arc::new(CapturedLines::default());
+    tracing::subscriber::with_default(CapturingSubscriber(Arc::clone(&lines)), work).unwrap();
     let lines = lines.0.lock().unwrap();
     lines.clone()
 }

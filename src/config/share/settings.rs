@@ -5,9 +5,10 @@ use std::time::Duration;
 use super::modes::{AcknowledgementMode, AcquireMode, ShareOrder, ShareTopicOrder};
 use crate::config::consumer::auto_offset_reset::AutoOffsetReset;
 use crate::config::consumer::isolation_level::IsolationLevel;
-use crate::config::keys::client::{ClientKeys, OtherProperties, UnknownKey, is_name};
+use crate::config::keys::client::{ClientKeys, OtherProperties, UnknownKey, is_valid_client_name};
 use crate::config::keys::{
-    self, SettingKey, SettingValue, accepts, invalid, is_count, is_int_millis, is_some_millis, satisfies, settings,
+    self, SettingKey, SettingValue, accepts, invalid, is_count, is_int_millis, is_positive_int_millis, satisfies,
+    settings,
 };
 use crate::config::topic::config::in_whole_millis;
 use crate::error::{Error, ErrorKind, Result};
@@ -34,7 +35,7 @@ settings! {
         fn group_id(id: impl Into<String>) = Some(id.into());
 
         /// `client.id`: the name of the member in descriptions. Default empty.
-        "client.id" in "at most 32700 bytes" if |id| is_name(id);
+        "client.id" in "at most 32700 bytes" if |id| is_valid_client_name(id);
         client_id: String = String::new();
         fn client_id(id: impl Into<String>) = id.into();
 
@@ -47,7 +48,7 @@ settings! {
         /// last renewed. The record then goes to another worker. Default 300000 (5 minutes), range 1 to 2147483647.
         ///
         /// Shorter: a stuck worker is detected sooner, but a slow one can lose its record too.
-        "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
         max_poll_interval: Duration = Duration::from_secs(5 * 60);
         fn max_poll_interval(time: Duration) = in_whole_millis(time), get_max_poll_interval;
 
@@ -151,7 +152,7 @@ settings! {
 }
 
 /// The keys that each member sets for itself. All other keys belong to the group and must be the same for all members.
-const OWN_KEYS: [&str; 6] = [
+const MEMBER_KEYS: [&str; 6] = [
     "group.id",
     "client.id",
     "max.poll.records",
@@ -163,7 +164,7 @@ const OWN_KEYS: [&str; 6] = [
 /// The maximum length of a group id, in bytes. Group records store the length in 16 bits.
 const GROUP_ID_LEN_MAX: usize = 32_767;
 
-const SHARE_CONSUMER: ClientKeys<ShareConsumerConfig> = ClientKeys {
+const SHARE_CONSUMER_CLIENT_KEYS: ClientKeys<ShareConsumerConfig> = ClientKeys {
     client: "share consumer",
     fields: SHARE_CONSUMER_KEYS,
     no_effect: &[],
@@ -185,8 +186,8 @@ impl ShareConsumerConfig {
     /// [`InvalidConfig`](ErrorKind::InvalidConfig), [`InvalidGroupId`](ErrorKind::InvalidGroupId).
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ShareConsumerConfig::new();
-        for (name, text) in keys::as_typed(properties) {
-            SHARE_CONSUMER.read_one(&mut config, name, text)?;
+        for (name, text) in keys::normalize_properties(properties) {
+            SHARE_CONSUMER_CLIENT_KEYS.read_one(&mut config, name, text)?;
         }
         keys::check(SHARE_CONSUMER_KEYS, &config)?;
         Ok(config)
@@ -196,7 +197,7 @@ impl ShareConsumerConfig {
     /// [`from_properties`](Self::from_properties) parses.
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
         let mut properties = keys::write(SHARE_CONSUMER_KEYS, self);
-        properties.extend(self.others.kept.0.iter().cloned());
+        properties.extend(self.others.network.0.iter().cloned());
         properties
     }
 
@@ -233,15 +234,15 @@ impl ShareConsumerConfig {
     }
 
     /// Returns the settings that are stored with a queue: those of the group, and the time limit of a job.
-    pub(crate) fn of_queue(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn queue_properties(&self) -> Vec<(&'static str, String)> {
         let properties = keys::write(SHARE_CONSUMER_KEYS, self);
-        properties.into_iter().filter(|(key, _)| !OWN_KEYS.contains(key) || *key == "max.poll.interval.ms").collect()
+        properties.into_iter().filter(|(key, _)| !MEMBER_KEYS.contains(key) || *key == "max.poll.interval.ms").collect()
     }
 
     /// Returns the group-level settings, on which all members must agree.
-    pub(crate) fn of_group(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn group_properties(&self) -> Vec<(&'static str, String)> {
         let properties = keys::write(SHARE_CONSUMER_KEYS, self);
-        properties.into_iter().filter(|(key, _)| !OWN_KEYS.contains(key)).collect()
+        properties.into_iter().filter(|(key, _)| !MEMBER_KEYS.contains(key)).collect()
     }
 }
 

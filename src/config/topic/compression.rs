@@ -126,10 +126,10 @@ mod tests {
         for codec in Compression::ALL {
             let config = TopicConfig::new().compression_type(codec);
             config.check().unwrap();
-            let refused = config.check_codec().err().map(|error| error.to_string());
-            assert_eq!(refused.is_none(), codec.is_supported());
+            let rejection = config.check_codec().err().map(|error| error.to_string());
+            assert_eq!(rejection.is_none(), codec.is_supported());
             let expected = format!("compression.type cannot be {codec}: expected a codec that this build has");
-            assert!(refused.is_none_or(|refused| refused.starts_with(&expected)));
+            assert!(rejection.is_none_or(|rejection| rejection.starts_with(&expected)));
         }
     }
 }

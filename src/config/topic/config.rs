@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::settings::{TOPIC_KEYS, TopicConfig};
-use crate::config::keys::other::OTHER_TOPIC_KEYS;
+use crate::config::keys::other::IGNORED_TOPIC_KEYS;
 use crate::config::keys::{self, whole_millis};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::Durability;
@@ -38,7 +38,7 @@ impl TopicConfig {
     /// requests an unsupported feature, such as `min.insync.replicas=2`, or conflicting values.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = TopicConfig::new();
-        keys::read(TOPIC_KEYS, &OTHER_TOPIC_KEYS, &mut config, properties)?;
+        keys::read(TOPIC_KEYS, &IGNORED_TOPIC_KEYS, &mut config, properties)?;
         config.check()?;
         Ok(config)
     }
@@ -101,7 +101,7 @@ impl TopicConfig {
     /// Returns the maximum decompressed size, in bytes, of an incoming batch that was encoded elsewhere: 64 times
     /// `max.message.bytes`, or 64 times its default if that is larger. Batches that are already in the log are read
     /// without this limit.
-    pub(crate) fn inflated_max(&self) -> usize {
+    pub(crate) fn max_decompressed_bytes(&self) -> usize {
         64 * self.max_message_bytes.max(MAX_MESSAGE_BYTES_DEFAULT)
     }
 

@@ -8,7 +8,7 @@ use crate::error::ErrorKind;
 use crate::types::{Compression, Durability, OnCorruption, TimestampType};
 
 /// A non-default value for every key.
-const OTHER_VALUES: &[(&str, &str)] = &[
+const NON_DEFAULT_VALUES: &[(&str, &str)] = &[
     ("segment.bytes", "1048577"),
     ("internal.segment.bytes", "4096"),
     ("segment.ms", "3600000"),
@@ -43,7 +43,7 @@ fn owned(properties: &[(&'static str, &str)]) -> Vec<(&'static str, String)> {
     properties.iter().map(|(key, value)| (*key, (*value).to_owned())).collect()
 }
 
-fn refusal(key: &str, value: &str) -> String {
+fn config_error(key: &str, value: &str) -> String {
     TopicConfig::from_properties([(key, value)]).unwrap_err().to_string()
 }
 
@@ -56,10 +56,10 @@ fn empty_properties_give_valid_defaults() {
 
 #[test]
 fn every_key_round_trips_through_properties() {
-    assert!(OTHER_VALUES.iter().map(|(key, _)| *key).eq(TOPIC_KEYS.iter().map(|key| key.name)));
-    let config = TopicConfig::from_properties(OTHER_VALUES.iter().copied()).unwrap();
-    assert_eq!(config.to_properties(), owned(OTHER_VALUES));
-    for &(key, value) in OTHER_VALUES {
+    assert!(NON_DEFAULT_VALUES.iter().map(|(key, _)| *key).eq(TOPIC_KEYS.iter().map(|key| key.name)));
+    let config = TopicConfig::from_properties(NON_DEFAULT_VALUES.iter().copied()).unwrap();
+    assert_eq!(config.to_properties(), owned(NON_DEFAULT_VALUES));
+    for &(key, value) in NON_DEFAULT_VALUES {
         let config = TopicConfig::from_properties([(key, value)]).unwrap();
         assert_ne!(config, TopicConfig::new(), "the test value of {key} equals its default");
         assert!(config.to_properties().contains(&(key, value.to_owned())), "{key}");
@@ -100,7 +100,7 @@ fn properties_and_setters_set_the_same_fields() {
         .on_corruption(OnCorruption::Quarantine)
         .retention_share_hold(true)
         .errors_deadletterqueue_group_enable(true);
-    assert_eq!(TopicConfig::from_properties(OTHER_VALUES.iter().copied()).unwrap(), set);
+    assert_eq!(TopicConfig::from_properties(NON_DEFAULT_VALUES.iter().copied()).unwrap(), set);
     assert_eq!(set.get_index_interval_bytes(), 512);
     assert_eq!(set.get_max_message_bytes(), 65_536);
     assert_eq!(set.get_message_timestamp_type(), TimestampType::LogAppendTime);
@@ -141,9 +141,9 @@ fn range_bounds_are_enforced_for_every_key() {
             let config = TopicConfig::from_properties([(key, accepted)]).unwrap();
             assert!(config.to_properties().contains(&(key, accepted.to_owned())), "{key}={accepted}");
         }
-        for refused in [below, above] {
+        for rejected in [below, above] {
             let range = TOPIC_KEYS.iter().find(|row| row.name == key).unwrap().range;
-            assert_eq!(refusal(key, refused), format!("{key} cannot be {refused}: expected {range}"));
+            assert_eq!(config_error(key, rejected), format!("{key} cannot be {rejected}: expected {range}"));
             assert!(range.contains(highest), "{key}: {range}");
             assert!(range.starts_with(lowest), "{key}: {range}");
         }
@@ -187,7 +187,7 @@ fn text_values_are_parsed_as_in_kafka() {
         ("min.cleanable.dirty.ratio", "NaN"),
         ("internal.segment.bytes", ""),
     ] {
-        assert!(refusal(key, wrong).starts_with(&format!("{key} cannot be {wrong}: expected ")), "{key}={wrong}");
+        assert!(config_error(key, wrong).starts_with(&format!("{key} cannot be {wrong}: expected ")), "{key}={wrong}");
     }
     let config = TopicConfig::from_properties([("segment.bytes", " 1048576 "), ("cleanup.policy", "delete, compact")]);
     assert_eq!(
@@ -234,13 +234,13 @@ fn unknown_key_is_rejected_with_the_nearest_known_key() {
         ("Durability", "durability"),
         ("message.timestamp.before.max", "message.timestamp.before.max.ms"),
     ] {
-        assert_eq!(refusal(unknown, "1"), format!("unknown setting {unknown}: the nearest is {near}"));
+        assert_eq!(config_error(unknown, "1"), format!("unknown setting {unknown}: the nearest is {near}"));
     }
     for unlike in ["", "node.id", "log.flush.interval.ms", "schema.registry.url"] {
-        let error = refusal(unlike, "1");
+        let error = config_error(unlike, "1");
         let expected = "valid keys are those in TopicConfig::to_properties";
         assert!(error.starts_with(&format!("unknown setting {unlike}: {expected}")), "{error}");
     }
-    let error = refusal("store.max.bytes", "1");
+    let error = config_error("store.max.bytes", "1");
     assert_eq!(error, "unknown setting store.max.bytes: it is a broker setting, so set it in BrokerConfig");
 }

@@ -1,7 +1,7 @@
 //! Lookups of topics, offsets and metrics for the cluster consumer.
 
 use super::reader::{BEGINNING, END};
-use super::{Place, RemoteConsumer, now};
+use super::{AssignedPartition, ClusterConsumer, now};
 use crate::client::ConsumerGroupMetadata;
 use crate::consumer::lookups::OffsetAndTimestamp;
 use crate::consumer::metrics::{ConsumerMetrics, PartitionMetrics};
@@ -9,56 +9,56 @@ use crate::error::Result;
 use crate::topic::TopicDescription;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-impl RemoteConsumer {
+impl ClusterConsumer {
     pub(in crate::consumer) fn offsets_for_times(
         &self,
         times: &[(TopicPartition, Timestamp)],
     ) -> Result<Vec<(TopicPartition, Option<OffsetAndTimestamp>)>> {
-        self.begin_lookup()?;
-        let found = self.reader.find(times)?;
-        let answer = |((name, _), offset): (&(TopicPartition, Timestamp), Option<Offset>)| {
+        self.check_lookup_allowed()?;
+        let found = self.reader.list_offsets(times)?;
+        let to_result = |((name, _), offset): (&(TopicPartition, Timestamp), Option<Offset>)| {
             let found = offset.map(|offset| {
                 let timestamp = self.reader.timestamp(name, offset)?;
                 Ok(OffsetAndTimestamp::new(offset, timestamp, None))
             });
             Ok((name.clone(), found.transpose()?))
         };
-        times.iter().zip(found).map(answer).collect()
+        times.iter().zip(found).map(to_result).collect()
     }
 
     pub(in crate::consumer) fn beginning_offsets(
         &self,
         partitions: &[TopicPartition],
     ) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.bounds(partitions, BEGINNING)
+        self.list_offsets(partitions, BEGINNING)
     }
 
     pub(in crate::consumer) fn end_offsets(
         &self,
         partitions: &[TopicPartition],
     ) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.bounds(partitions, END)
+        self.list_offsets(partitions, END)
     }
 
-    fn bounds(&self, partitions: &[TopicPartition], which: Timestamp) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.begin_lookup()?;
+    fn list_offsets(&self, partitions: &[TopicPartition], which: Timestamp) -> Result<Vec<(TopicPartition, Offset)>> {
+        self.check_lookup_allowed()?;
         let times: Vec<_> = partitions.iter().map(|name| (name.clone(), which)).collect();
-        let found = self.reader.find(&times)?.into_iter().map(|offset| offset.unwrap_or(0));
+        let found = self.reader.list_offsets(&times)?.into_iter().map(|offset| offset.unwrap_or(0));
         Ok(partitions.iter().cloned().zip(found).collect())
     }
 
     pub(in crate::consumer) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
-        self.begin_lookup()?;
+        self.check_lookup_allowed()?;
         let count = self.reader.partitions(topic)?.unwrap_or(0);
         Ok((0..count).map(|number| TopicPartition::new(topic, number)).collect())
     }
 
     pub(in crate::consumer) fn list_topics(&self) -> Result<Vec<TopicDescription>> {
-        self.begin_lookup()?;
+        self.check_lookup_allowed()?;
         self.reader.topics()
     }
 
-    pub(super) fn begin_lookup(&self) -> Result<()> {
+    pub(super) fn check_lookup_allowed(&self) -> Result<()> {
         self.check_open()?;
         self.check_wakeup()
     }
@@ -73,19 +73,19 @@ impl RemoteConsumer {
             generation_id: None,
             member_id: None,
             group_instance_id,
-            of_cluster: self.reader.member(),
+            cluster_metadata: self.reader.group_metadata(),
         })
     }
 
     pub(in crate::consumer) fn metrics(&self) -> ConsumerMetrics {
-        let partition = |(name, place): (&TopicPartition, &Place)| PartitionMetrics {
+        let partition = |(name, state): (&TopicPartition, &AssignedPartition)| PartitionMetrics {
             partition: name.clone(),
-            records_consumed_total: place.records,
+            records_consumed_total: state.records,
             records_lag: None,
             records_lead: None,
         };
-        let mut group = self.counters.group.counted.clone();
-        group.assigned_partitions = self.places.len();
-        self.counters.read(now(), self.places.iter().map(partition).collect(), group)
+        let mut group = self.counters.group.metrics.clone();
+        group.assigned_partitions = self.partitions.len();
+        self.counters.snapshot(now(), self.partitions.iter().map(partition).collect(), group)
     }
 }

@@ -4,24 +4,24 @@ use crate::error::{Error, Result};
 
 /// An error that was deferred because a poll had records to return, and a fatal error that fails all further calls.
 #[derive(Debug, Default)]
-pub(super) struct Failures {
-    next: Option<Error>,
+pub(super) struct PendingErrors {
+    deferred: Option<Error>,
     fatal: Option<Error>,
 }
 
-impl Failures {
+impl PendingErrors {
     /// Stores an error for the next poll. Only the first is stored, because the others will occur again.
-    pub(super) fn keep(&mut self, error: Error) {
-        self.next.get_or_insert(error);
+    pub(super) fn defer(&mut self, error: Error) {
+        self.deferred.get_or_insert(error);
     }
 
     /// Takes the deferred error, if there is one.
     pub(super) fn take(&mut self) -> Option<Error> {
-        self.next.take()
+        self.deferred.take()
     }
 
     /// Sets the fatal error that every later poll and commit returns.
-    pub(super) fn end_with(&mut self, error: Error) {
+    pub(super) fn set_fatal(&mut self, error: Error) {
         self.fatal = Some(error);
     }
 

@@ -1,63 +1,65 @@
 //! Positions of the cluster consumer: resolving, seeking and pausing.
 
 use super::reader::{BEGINNING, END};
-use super::{Place, RemoteConsumer, Wanted, unless_passing};
+use super::{AssignedPartition, ClusterConsumer, FetchPosition, ignore_retriable};
 use crate::client::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::AutoOffsetReset;
-use crate::consumer::mode::{Mode, not_assigned};
+use crate::consumer::mode::{SubscriptionMode, not_assigned_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-impl RemoteConsumer {
+impl ClusterConsumer {
     /// Resolves unknown positions, and tells the client library to fetch from them.
-    pub(super) fn place_all(&mut self) -> Result<()> {
-        let open: Vec<_> =
-            self.places.iter().filter(|(_, place)| !place.is_read).map(|(name, _)| name.clone()).collect();
-        if open.is_empty() && !self.must_read {
+    pub(super) fn update_fetch_positions(&mut self) -> Result<()> {
+        let unresolved: Vec<_> =
+            self.partitions.iter().filter(|(_, state)| !state.is_fetching).map(|(name, _)| name.clone()).collect();
+        if unresolved.is_empty() && !self.must_send_assignment {
             return Ok(());
         }
         // A partition whose position cannot be resolved does not block the others.
-        if let Err(error) = unless_passing(self.resolve(&open)) {
-            self.failures.keep(error);
+        if let Err(error) = ignore_retriable(self.resolve(&unresolved)) {
+            self.errors.defer(error);
         }
-        let at = |(name, place): (&TopicPartition, &Place)| Some((name.clone(), place.offset()?));
-        let all: Vec<_> = self.places.iter().filter_map(at).collect();
-        let new: Vec<_> = self.places.iter().filter(|(_, place)| !place.is_read).filter_map(at).collect();
-        if new.is_empty() && !self.must_read {
+        let with_offset = |(name, state): (&TopicPartition, &AssignedPartition)| Some((name.clone(), state.offset()?));
+        let all: Vec<_> = self.partitions.iter().filter_map(with_offset).collect();
+        let new: Vec<_> =
+            self.partitions.iter().filter(|(_, state)| !state.is_fetching).filter_map(with_offset).collect();
+        if new.is_empty() && !self.must_send_assignment {
             return Ok(()); // no new position could be resolved
         }
-        let is_by_group = !matches!(self.mode, Mode::Assigned);
-        if unless_passing(self.reader.read(&all, &new, is_by_group))?.is_none() {
+        let is_by_group = !matches!(self.mode, SubscriptionMode::Assigned);
+        if ignore_retriable(self.reader.fetch_from(&all, &new, is_by_group))?.is_none() {
             return Ok(());
         }
-        self.must_read = false;
-        for place in self.places.values_mut().filter(|place| place.offset().is_some()) {
-            place.is_read = true;
+        self.must_send_assignment = false;
+        for state in self.partitions.values_mut().filter(|state| state.offset().is_some()) {
+            state.is_fetching = true;
         }
         // Set the pause state explicitly, because the client library remembers it even for partitions that were revoked
         // in between.
-        let (paused, awake): (Vec<_>, Vec<_>) = new
+        let (paused, resumed): (Vec<_>, Vec<_>) = new
             .into_iter()
             .map(|(name, _)| name)
-            .partition(|name| self.places.get(name).is_some_and(|place| place.is_paused));
-        let told = if paused.is_empty() { Ok(()) } else { self.reader.pause(&paused, true) };
-        if awake.is_empty() { told } else { told.and(self.reader.pause(&awake, false)) }
+            .partition(|name| self.partitions.get(name).is_some_and(|state| state.is_paused));
+        let result = if paused.is_empty() { Ok(()) } else { self.reader.pause(&paused, true) };
+        if resumed.is_empty() { result } else { result.and(self.reader.pause(&resumed, false)) }
     }
 
     /// Applies the reset policy to the partitions whose positions are out of range.
-    pub(super) fn reset_lost(&mut self) -> Result<()> {
+    pub(super) fn reset_out_of_range(&mut self) -> Result<()> {
         // The client library has stopped fetching one partition without saying which, so restart them all.
-        for place in self.places.values_mut() {
-            place.is_read = false;
+        for state in self.partitions.values_mut() {
+            state.is_fetching = false;
         }
-        let at = |(name, place): (&TopicPartition, &Place)| Some((name.clone(), place.offset()?));
-        let all: Vec<_> = self.places.iter().filter_map(at).collect();
+        let with_offset = |(name, state): (&TopicPartition, &AssignedPartition)| Some((name.clone(), state.offset()?));
+        let all: Vec<_> = self.partitions.iter().filter_map(with_offset).collect();
         let ends = |which| {
             let times: Vec<_> = all.iter().map(|(name, _)| (name.clone(), which)).collect();
-            self.reader.find(&times)
+            self.reader.list_offsets(&times)
         };
-        let Some((starts, ends)) = unless_passing(ends(BEGINNING).and_then(|starts| Ok((starts, ends(END)?))))? else {
+        let Some((starts, ends)) = ignore_retriable(ends(BEGINNING).and_then(|starts| Ok((starts, ends(END)?))))?
+        else {
             return Ok(());
         };
         let policy = self.config.get_auto_offset_reset();
@@ -66,14 +68,14 @@ impl RemoteConsumer {
             if (start..=end).contains(offset) {
                 continue;
             }
-            let Some(place) = self.places.get_mut(name) else { continue };
+            let Some(state) = self.partitions.get_mut(name) else { continue };
             if policy == AutoOffsetReset::None {
                 let (log_start, high_watermark, log_end) = (start, end, end);
                 let kind = ErrorKind::OffsetOutOfRange { requested: *offset, log_start, high_watermark, log_end };
                 return Err(Error::new(kind).in_partition(name));
             }
             tracing::warn!(partition = %name, "offset {offset} is out of range (the log spans {start} to {end}); applying auto.offset.reset");
-            place.position = Wanted::Reset(policy);
+            state.position = FetchPosition::Reset(policy);
         }
         Ok(())
     }
@@ -81,37 +83,37 @@ impl RemoteConsumer {
     /// Rewinds the reader to the positions, so that the error repeats until the application seeks past the batch or pauses its
     /// partition. Returns an error that names both, or `unlocated` if the batch is not found again.
     pub(super) fn rewind_to_unreadable(&mut self, unlocated: Error) -> Error {
-        for place in self.places.values_mut() {
-            place.is_read = false;
+        for state in self.partitions.values_mut() {
+            state.is_fetching = false;
         }
-        let mut positions = self.places.iter().filter(|(_, place)| !place.is_paused);
-        positions.find_map(|(name, place)| self.reader.check_readable(name, place.offset()?).ok()?).unwrap_or(unlocated)
+        let mut positions = self.partitions.iter().filter(|(_, state)| !state.is_paused);
+        positions.find_map(|(name, state)| self.reader.check_readable(name, state.offset()?).ok()?).unwrap_or(unlocated)
     }
 
     /// Resolves the positions of these partitions, from their committed offsets or else from the reset policy.
     pub(super) fn resolve(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        let is_open = |name: &&TopicPartition| {
-            self.places.get(*name).is_some_and(|place| !matches!(place.position, Wanted::At(_)))
+        let is_unresolved = |name: &&TopicPartition| {
+            self.partitions.get(*name).is_some_and(|state| !matches!(state.position, FetchPosition::At(_)))
         };
-        let open: Vec<_> = partitions.iter().filter(is_open).cloned().collect();
-        if open.is_empty() {
+        let unresolved: Vec<_> = partitions.iter().filter(is_unresolved).cloned().collect();
+        if unresolved.is_empty() {
             return Ok(());
         }
         let committed = match self.config.get_group_id() {
-            Some(_) => self.reader.committed(&open)?,
-            None => vec![None; open.len()],
+            Some(_) => self.reader.committed(&unresolved)?,
+            None => vec![None; unresolved.len()],
         };
-        let (mut times, mut without) = (Vec::new(), Vec::new());
-        for (name, committed) in open.into_iter().zip(committed) {
-            let Some(place) = self.places.get_mut(&name) else { continue };
-            let policy = match (place.position, committed) {
-                (Wanted::At(_), _) => continue,
-                (Wanted::Unknown, Some(committed)) => {
-                    place.position = Wanted::At(committed.offset());
+        let (mut times, mut without_offset) = (Vec::new(), Vec::new());
+        for (name, committed) in unresolved.into_iter().zip(committed) {
+            let Some(state) = self.partitions.get_mut(&name) else { continue };
+            let policy = match (state.position, committed) {
+                (FetchPosition::At(_), _) => continue,
+                (FetchPosition::Unknown, Some(committed)) => {
+                    state.position = FetchPosition::At(committed.offset());
                     continue;
                 }
-                (Wanted::Unknown, None) => self.config.get_auto_offset_reset(),
-                (Wanted::Reset(policy), _) => policy,
+                (FetchPosition::Unknown, None) => self.config.get_auto_offset_reset(),
+                (FetchPosition::Reset(policy), _) => policy,
             };
             match policy {
                 AutoOffsetReset::Earliest => times.push((name, BEGINNING)),
@@ -120,26 +122,26 @@ impl RemoteConsumer {
                     let ago = Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX);
                     times.push((name, SystemClock.now().saturating_sub(ago).max(0)));
                 }
-                AutoOffsetReset::None => without.push(name),
+                AutoOffsetReset::None => without_offset.push(name),
             }
         }
         if !times.is_empty() {
-            self.auto_commit.note_moved();
-            let found = self.reader.find(&times)?;
+            self.auto_commit.mark_moved();
+            let found = self.reader.list_offsets(&times)?;
             let ends = times.iter().zip(&found).filter(|(_, found)| found.is_none());
             let ends: Vec<_> = ends.map(|((name, _), _)| (name.clone(), END)).collect();
-            let mut ends = if ends.is_empty() { Vec::new() } else { self.reader.find(&ends)? }.into_iter();
+            let mut ends = if ends.is_empty() { Vec::new() } else { self.reader.list_offsets(&ends)? }.into_iter();
             for ((name, _), found) in times.iter().zip(found) {
                 let offset = found.or_else(|| ends.next().flatten());
-                if let Some((place, offset)) = self.places.get_mut(name).zip(offset) {
-                    place.position = Wanted::At(offset);
+                if let Some((state, offset)) = self.partitions.get_mut(name).zip(offset) {
+                    state.position = FetchPosition::At(offset);
                 }
             }
         }
-        if without.is_empty() {
+        if without_offset.is_empty() {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::NoOffsetForPartition { partitions: without }))
+        Err(Error::new(ErrorKind::NoOffsetForPartition { partitions: without_offset }))
     }
 
     pub(in crate::consumer) fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
@@ -154,8 +156,8 @@ impl RemoteConsumer {
     }
 
     pub(in crate::consumer) fn seek(&mut self, partition: &TopicPartition, to: OffsetAndMetadata) -> Result<()> {
-        self.change(std::slice::from_ref(partition), |place| {
-            (place.position, place.is_read) = (Wanted::At(to.offset()), false);
+        self.update_partitions(std::slice::from_ref(partition), |state| {
+            (state.position, state.is_fetching) = (FetchPosition::At(to.offset()), false);
         })
     }
 
@@ -169,47 +171,51 @@ impl RemoteConsumer {
 
     fn reset(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
         let all = if partitions.is_empty() { self.assignment() } else { partitions.to_vec() };
-        self.change(&all, |place| (place.position, place.is_read) = (Wanted::Reset(to), false))
+        self.update_partitions(&all, |state| (state.position, state.is_fetching) = (FetchPosition::Reset(to), false))
     }
 
-    fn change(&mut self, partitions: &[TopicPartition], change: impl Fn(&mut Place)) -> Result<()> {
+    fn update_partitions(
+        &mut self,
+        partitions: &[TopicPartition],
+        update_partitions: impl Fn(&mut AssignedPartition),
+    ) -> Result<()> {
         self.check_open()?;
         partitions.iter().try_for_each(|name| self.assigned_partition(name).map(drop))?;
-        for (_, place) in self.places.iter_mut().filter(|(name, _)| partitions.contains(name)) {
-            change(place);
+        for (_, state) in self.partitions.iter_mut().filter(|(name, _)| partitions.contains(name)) {
+            update_partitions(state);
         }
-        self.auto_commit.note_moved();
+        self.auto_commit.mark_moved();
         Ok(())
     }
 
-    fn assigned_partition(&self, partition: &TopicPartition) -> Result<&Place> {
-        self.places.get(partition).ok_or_else(|| not_assigned(partition))
+    fn assigned_partition(&self, partition: &TopicPartition) -> Result<&AssignedPartition> {
+        self.partitions.get(partition).ok_or_else(|| not_assigned_error(partition))
     }
 
     pub(in crate::consumer) fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.change(partitions, |place| place.is_paused = true)?;
+        self.update_partitions(partitions, |state| state.is_paused = true)?;
         self.reader.pause(partitions, true)
     }
 
     /// Resumes partitions. Their fetches restart at the position, because records that arrived during the pause were
     /// dropped.
     pub(in crate::consumer) fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.change(partitions, |place| {
-            place.is_read &= !place.is_paused;
-            place.is_paused = false;
+        self.update_partitions(partitions, |state| {
+            state.is_fetching &= !state.is_paused;
+            state.is_paused = false;
         })?;
         self.reader.pause(partitions, false)
     }
 
     pub(in crate::consumer) fn paused(&self) -> Vec<TopicPartition> {
-        self.places.iter().filter(|(_, place)| place.is_paused).map(|(name, _)| name.clone()).collect()
+        self.partitions.iter().filter(|(_, state)| state.is_paused).map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns the lag, which takes a request to the cluster for the end offset.
     pub(in crate::consumer) fn current_lag(&self, partition: &TopicPartition) -> Result<Option<u64>> {
         self.check_open()?;
         let Some(offset) = self.assigned_partition(partition)?.offset() else { return Ok(None) };
-        let end = self.reader.find(&[(partition.clone(), END)])?;
+        let end = self.reader.list_offsets(&[(partition.clone(), END)])?;
         Ok(end.into_iter().next().flatten().map(|end| (end - offset).max(0).unsigned_abs()))
     }
 }

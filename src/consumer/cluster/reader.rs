@@ -1,16 +1,16 @@
 //! The interface between the cluster consumer and a Kafka client library.
 
-use crate::client::{ClusterMember, OffsetAndMetadata};
+use crate::client::{ClusterGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, Result};
 use crate::serialization::Schemas;
 use crate::sync::Arc;
 use crate::topic::TopicDescription;
 use crate::types::{Offset, Timestamp, TopicPartition};
-use crate::wait::{Deadlines, Outcome};
+use crate::wait::{Deadlines, OneShot};
 
 /// The operations that a consumer needs from a Kafka client library. No method blocks for longer than the cluster takes
 /// to respond.
-pub(crate) trait Reader: Send + Sync {
+pub(crate) trait ConsumerTransport: Send + Sync {
     /// Joins the group, or updates the subscription.
     fn subscribe(&self, topics: &[Arc<str>]) -> Result<()>;
 
@@ -18,27 +18,31 @@ pub(crate) trait Reader: Send + Sync {
     fn unsubscribe(&self) -> Result<()>;
 
     /// Shuts the consumer down, even if other references to it remain.
-    fn end(&self);
+    fn shut_down(&self);
 
     /// Fetches `all` partitions from the given offsets. `new` is the subset that was just assigned or repositioned. If
     /// `is_by_group` is set, the call also acknowledges the group's assignment.
-    fn read(&self, all: &[(TopicPartition, Offset)], new: &[(TopicPartition, Offset)], is_by_group: bool)
-    -> Result<()>;
+    fn fetch_from(
+        &self,
+        all: &[(TopicPartition, Offset)],
+        new: &[(TopicPartition, Offset)],
+        is_by_group: bool,
+    ) -> Result<()>;
 
     /// Acknowledges that the group has revoked these partitions.
-    fn give_back(&self, partitions: &[TopicPartition]) -> Result<()>;
+    fn acknowledge_revocation(&self, partitions: &[TopicPartition]) -> Result<()>;
 
     /// Returns a pending rebalance event, which must be handled before more records are read.
-    fn event(&self) -> Option<Taken>;
+    fn pending_rebalance(&self) -> Option<ClientEvent>;
 
     /// Pauses or resumes partitions.
     fn pause(&self, partitions: &[TopicPartition], pauses: bool) -> Result<()>;
 
     /// Takes the next record or event without blocking. A record is passed to the closure.
-    fn take(&self, record: &mut dyn FnMut(Received<'_>)) -> Taken;
+    fn take(&self, record: &mut dyn FnMut(ReceivedRecord<'_>)) -> ClientEvent;
 
     /// Returns the client library's current group metadata.
-    fn member(&self) -> ClusterMember;
+    fn group_metadata(&self) -> ClusterGroupMetadata;
 
     /// Returns the group's committed offsets, in the order of `partitions`.
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>>;
@@ -52,12 +56,12 @@ pub(crate) trait Reader: Send + Sync {
     fn commit(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
-        is_valid: StillValid,
-    ) -> Result<Arc<Outcome<Result<()>>>>;
+        is_valid: CommitValidityCheck,
+    ) -> Result<Arc<OneShot<Result<()>>>>;
 
     /// Returns, for each partition, the offset of the first record at or after the timestamp. [`BEGINNING`] and [`END`]
     /// are special timestamps.
-    fn find(&self, times: &[(TopicPartition, Timestamp)]) -> Result<Vec<Option<Offset>>>;
+    fn list_offsets(&self, times: &[(TopicPartition, Timestamp)]) -> Result<Vec<Option<Offset>>>;
 
     /// Returns the timestamp of the first record at or after `offset`.
     fn timestamp(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp>;
@@ -81,10 +85,10 @@ pub(crate) trait Reader: Send + Sync {
 }
 
 /// A check of whether the consumer still owns the partitions of a queued commit.
-pub(crate) type StillValid = Box<dyn Fn() -> bool + Send>;
+pub(crate) type CommitValidityCheck = Box<dyn Fn() -> bool + Send>;
 
 /// A record received from the cluster.
-pub(crate) struct Received<'a> {
+pub(crate) struct ReceivedRecord<'a> {
     pub(crate) topic: &'a str,
     pub(crate) partition: i32,
     pub(crate) offset: Offset,
@@ -98,11 +102,11 @@ pub(crate) struct Received<'a> {
 /// The name and value of a received header.
 pub(crate) type ReceivedHeader<'a> = (&'a str, Option<&'a [u8]>);
 
-/// The result of [polling](Reader::take) the client library.
-pub(crate) enum Taken {
+/// The result of [polling](ConsumerTransport::take) the client library.
+pub(crate) enum ClientEvent {
     Nothing,
     Record,
-    /// The group assigned these partitions. The consumer must acknowledge that by [fetching](Reader::read) them.
+    /// The group assigned these partitions. The consumer must acknowledge that by [fetching](ConsumerTransport::fetch_from) them.
     Assigned(Vec<TopicPartition>),
     /// The group is revoking these partitions. The flag is set if they are already lost.
     Revoked(Vec<TopicPartition>, bool),
@@ -115,9 +119,9 @@ pub(crate) enum Taken {
     Unreadable(Error),
     Failed(Error),
     /// A fatal error. The client library cannot be used any more.
-    Ended(Error),
+    Fatal(Error),
 }
 
-/// The special timestamps that make [`Reader::find`] return the log start and the log end.
+/// The special timestamps that make [`ConsumerTransport::list_offsets`] return the log start and the log end.
 pub(super) const BEGINNING: Timestamp = -2;
 pub(super) const END: Timestamp = -1;

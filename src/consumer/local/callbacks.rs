@@ -5,16 +5,16 @@ use crate::consumer::interceptors::Interceptors;
 use crate::consumer::rebalance::RebalanceListener;
 
 /// The listener and the interceptors of a consumer.
-pub(super) struct Callbacks {
+pub(super) struct ConsumerCallbacks {
     listener: Option<Box<dyn RebalanceListener>>,
     /// Whether a listener or commit callback is currently running.
-    is_telling: bool,
+    is_in_callback: bool,
     interceptors: Interceptors,
 }
 
-impl Callbacks {
+impl ConsumerCallbacks {
     pub(super) fn new(config: &ConsumerConfig) -> Self {
-        Callbacks { listener: None, is_telling: false, interceptors: Interceptors::new(config) }
+        ConsumerCallbacks { listener: None, is_in_callback: false, interceptors: Interceptors::new(config) }
     }
 
     pub(super) fn set_listener(&mut self, listener: Box<dyn RebalanceListener>) {
@@ -26,9 +26,9 @@ impl Callbacks {
         self.listener.take()
     }
 
-    /// Returns the re-entrancy flag that [`Tells`](crate::consumer::notify::Tells) maintains.
-    pub(super) fn is_telling(&mut self) -> &mut bool {
-        &mut self.is_telling
+    /// Returns the re-entrancy flag that [`NotifyApplication`](crate::consumer::notify::NotifyApplication) maintains.
+    pub(super) fn is_in_callback(&mut self) -> &mut bool {
+        &mut self.is_in_callback
     }
 
     pub(super) fn interceptors(&self) -> &Interceptors {

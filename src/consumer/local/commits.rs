@@ -5,23 +5,23 @@ mod retries;
 
 use std::time::Instant;
 
-pub(super) use self::offsets::Offsets;
-pub(super) use self::retries::Retries;
-use super::context::Setup;
-use super::positions::{Positions, is_made_anew};
+pub(super) use self::offsets::CommitOffsets;
+pub(super) use self::retries::CommitRetries;
+use super::context::ConsumerContext;
+use super::positions::{Positions, is_recreated};
 use super::subscription::Subscription;
 use crate::consumer::auto_commit::AutoCommit;
-use crate::consumer::commit_ack::{Commit, CommitAck, retriable_commit_failed};
-use crate::consumer::pending_commits::SentCommits;
+use crate::consumer::commit_ack::{AsyncCommit, CommitAck, retriable_commit_failed};
+use crate::consumer::pending_commits::PendingCommits;
 use crate::error::Result;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::topic::PendingWrite;
 use crate::wait::Completion;
 
 /// A consumer's automatic commit schedule and its asynchronous commits.
-pub(super) struct Commits {
+pub(super) struct CommitState {
     auto: AutoCommit,
-    sent: SentCommits,
+    sent: PendingCommits,
     /// Whether the consumer is closing or closed. Shared with pending commits, whose errors then must not suggest
     /// polling again.
     is_closing: Arc<AtomicBool>,
@@ -30,40 +30,47 @@ pub(super) struct Commits {
 }
 
 /// Collecting offsets and tracking sent commits.
-impl Commits {
-    pub(super) fn new(setup: &Setup) -> Self {
-        let (engine, interval) = (setup.engine(), setup.config().get_auto_commit());
-        Commits {
-            auto: AutoCommit::new(interval, engine.config.get_offsets_retention(), setup.now()),
-            sent: SentCommits::default(),
+impl CommitState {
+    pub(super) fn new(context: &ConsumerContext) -> Self {
+        let (engine, interval) = (context.engine(), context.config().get_auto_commit());
+        CommitState {
+            auto: AutoCommit::new(interval, engine.config.get_offsets_retention(), context.now()),
+            sent: PendingCommits::default(),
             is_closing: Arc::default(),
-            _committer: interval.map(|_| Arc::clone(&engine.committers)),
+            _committer: interval.map(|_| Arc::clone(&engine.auto_commit_consumers)),
         }
     }
 
     /// Returns the current positions as offsets to commit. For a group member, deleted topics are left out, so that
     /// they cannot fail the commit while the group has yet to revoke them. A recreated topic stays in, so that commits
     /// report it until the next poll.
-    pub(super) fn consumed(&self, setup: &Setup, subscription: &Subscription, positions: &mut Positions) -> Offsets {
-        let consumed = Offsets::consumed(positions.consumed(setup.config().get_auto_offset_reset()), self.is_closing());
+    pub(super) fn consumed(
+        &self,
+        context: &ConsumerContext,
+        subscription: &Subscription,
+        positions: &mut Positions,
+    ) -> CommitOffsets {
+        let consumed =
+            CommitOffsets::consumed(positions.consumed(context.config().get_auto_offset_reset()), self.is_closing());
         if !subscription.is_by_group() {
             return consumed;
         }
-        consumed.only(|partition| partition.check_exists().is_ok() || is_made_anew(&setup.engine().topics, partition))
+        consumed
+            .filter(|partition| partition.check_exists().is_ok() || is_recreated(&context.engine().topics, partition))
     }
 
     /// Tracks an asynchronous commit until its result has been reported, and returns its acknowledgement.
-    pub(super) fn keep(&mut self, offsets: Offsets, sent: Result<Option<PendingWrite>>) -> CommitAck {
+    pub(super) fn track(&mut self, offsets: CommitOffsets, sent: Result<Option<PendingWrite>>) -> CommitAck {
         let sent = sent.map(Into::into).map_err(retriable_commit_failed);
         let left_out = offsets.check_complete().err().map(retriable_commit_failed);
-        let commit = Commit::partial(offsets.into_list(), sent, left_out, &self.is_closing);
+        let commit = AsyncCommit::partial(offsets.into_list(), sent, left_out, &self.is_closing);
         self.sent.push(&commit);
         CommitAck::new(commit)
     }
 
     /// Counts a commit that was sent to the coordinator.
-    pub(super) fn note_sent(&mut self) {
-        self.sent.note_sent();
+    pub(super) fn record_sent(&mut self) {
+        self.sent.record_sent();
     }
 
     /// Returns the number of commits sent so far.
@@ -76,8 +83,8 @@ impl Commits {
         self.sent.last().map(|commit| CommitAck::new(Arc::clone(commit)))
     }
 
-    /// Returns the asynchronous commits, for [`Tells`](crate::consumer::notify::Tells) to report.
-    pub(super) fn sent(&mut self) -> &mut SentCommits {
+    /// Returns the asynchronous commits, for [`NotifyApplication`](crate::consumer::notify::NotifyApplication) to report.
+    pub(super) fn sent(&mut self) -> &mut PendingCommits {
         &mut self.sent
     }
 
@@ -101,11 +108,11 @@ impl Commits {
 }
 
 /// Automatic commits.
-impl Commits {
+impl CommitState {
     /// Returns whether an automatic commit should be attempted. After the broker has closed it would fail, so it is
     /// attempted only if there is uncommitted progress to report as an error.
-    pub(super) fn has_to_commit(&self, setup: &Setup) -> bool {
-        self.auto.interval().is_some() && (self.auto.has_moved() || setup.engine().check_open().is_ok())
+    pub(super) fn should_auto_commit(&self, context: &ConsumerContext) -> bool {
+        self.auto.interval().is_some() && (self.auto.has_moved() || context.engine().check_open().is_ok())
     }
 
     /// Returns when the next automatic commit is due.
@@ -114,24 +121,24 @@ impl Commits {
     }
 
     /// Returns the current time if an automatic commit is due.
-    pub(super) fn due_now(&self, setup: &Setup) -> Option<Instant> {
-        let (due, now) = (self.auto.next_due()?, setup.now());
+    pub(super) fn due_now(&self, context: &ConsumerContext) -> Option<Instant> {
+        let (due, now) = (self.auto.next_due()?, context.now());
         (due <= now).then_some(now)
     }
 
     /// Schedules the next automatic commit after an attempt at `now`: a full interval later, or after the retry backoff
     /// if it failed.
-    pub(super) fn note_tried(&mut self, setup: &Setup, now: Instant, has_failed: bool) {
-        self.auto.note_committed(has_failed);
+    pub(super) fn on_auto_commit_attempt(&mut self, context: &ConsumerContext, now: Instant, has_failed: bool) {
+        self.auto.on_commit_result(has_failed);
         if has_failed {
-            self.auto.set_due(now + setup.config().get_retry_backoff().0);
+            self.auto.set_due(now + context.config().get_retry_backoff().0);
         } else {
             self.auto.restart(now);
         }
     }
 
     /// Makes the next automatic commit due immediately.
-    pub(super) fn hurry(&mut self, now: Instant) {
+    pub(super) fn make_due(&mut self, now: Instant) {
         self.auto.set_due(now);
     }
 
@@ -141,8 +148,8 @@ impl Commits {
     }
 
     /// Records that a position has changed.
-    pub(super) fn note_moved(&mut self) {
-        self.auto.note_moved();
+    pub(super) fn mark_moved(&mut self) {
+        self.auto.mark_moved();
     }
 
     /// Returns whether a position has changed since all positions were last committed.
@@ -151,7 +158,7 @@ impl Commits {
     }
 
     /// Records the result of committing all positions.
-    pub(super) fn note_committed(&mut self, has_failed: bool) {
-        self.auto.note_committed(has_failed);
+    pub(super) fn on_commit_result(&mut self, has_failed: bool) {
+        self.auto.on_commit_result(has_failed);
     }
 }

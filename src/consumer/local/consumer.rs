@@ -11,23 +11,23 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 use std::time::Duration;
 
-use super::callbacks::Callbacks;
-use super::commits::{Commits, Retries};
-use super::context::Setup;
-use super::fetcher::Fetcher;
+use super::callbacks::ConsumerCallbacks;
+use super::commits::{CommitRetries, CommitState};
+use super::context::ConsumerContext;
+use super::fetcher::FetchCollector;
 use super::membership::Membership;
 use super::positions::Positions;
 use super::subscription::Subscription;
-use super::waiting::Waiting;
+use super::waiting::PollWaitState;
 use crate::broker::Engine;
 use crate::client::TopicPattern;
 use crate::config::{CloseOptions, ConsumerConfig, GroupMembershipOperation, GroupProtocol};
-use crate::consumer::consumer::{Consumer, ConsumerBackend, understand};
+use crate::consumer::consumer::{Consumer, ConsumerBackend, compile_pattern};
 use crate::consumer::interceptors::Interceptors;
-use crate::consumer::metrics::{ConsumerMetrics, Counters};
-use crate::consumer::mode::{Mode, exclusive_modes};
-use crate::consumer::notify::Tells;
-use crate::consumer::pending_commits::SentCommits;
+use crate::consumer::metrics::{ConsumerCounters, ConsumerMetrics};
+use crate::consumer::mode::{SubscriptionMode, mode_conflict_error};
+use crate::consumer::notify::NotifyApplication;
+use crate::consumer::pending_commits::PendingCommits;
 use crate::consumer::rebalance::RebalanceListener;
 use crate::error::{Error, Result};
 use crate::serialization::Schemas;
@@ -36,15 +36,15 @@ use crate::types::TopicPartition;
 
 /// A consumer that reads from a broker in this process.
 pub(crate) struct LocalConsumer {
-    setup: Setup,
+    context: ConsumerContext,
     subscription: Subscription,
     positions: Positions,
-    fetcher: Fetcher,
+    fetcher: FetchCollector,
     membership: Membership,
-    commits: Commits,
-    callbacks: Callbacks,
-    waiting: Waiting,
-    counters: Counters,
+    commits: CommitState,
+    callbacks: ConsumerCallbacks,
+    waiting: PollWaitState,
+    counters: ConsumerCounters,
     is_closed: bool,
 }
 
@@ -52,30 +52,30 @@ pub(crate) struct LocalConsumer {
 impl LocalConsumer {
     /// Creates a consumer. `config` must already be validated.
     pub(crate) fn new(engine: Arc<Engine>, config: ConsumerConfig) -> Self {
-        LocalConsumer::with(Setup::new(engine, config))
+        LocalConsumer::with(ConsumerContext::new(engine, config))
     }
 
-    fn with(setup: Setup) -> Self {
+    fn with(context: ConsumerContext) -> Self {
         LocalConsumer {
             subscription: Subscription::default(),
-            positions: Positions::new(setup.config()),
-            fetcher: Fetcher::default(),
+            positions: Positions::new(context.config()),
+            fetcher: FetchCollector::default(),
             membership: Membership::default(),
-            commits: Commits::new(&setup),
-            callbacks: Callbacks::new(setup.config()),
-            waiting: Waiting::default(),
-            counters: Counters::default(),
+            commits: CommitState::new(&context),
+            callbacks: ConsumerCallbacks::new(context.config()),
+            waiting: PollWaitState::default(),
+            counters: ConsumerCounters::default(),
             is_closed: false,
-            setup,
+            context,
         }
     }
 
     pub(crate) fn schemas(&self) -> Arc<dyn Schemas> {
-        Arc::clone(self.setup.engine()) as Arc<dyn Schemas>
+        Arc::clone(self.context.engine()) as Arc<dyn Schemas>
     }
 
     pub(crate) fn group(&self) -> Result<&str> {
-        self.setup.group()
+        self.context.group()
     }
 
     pub(crate) fn assignment(&self) -> Vec<TopicPartition> {
@@ -83,10 +83,10 @@ impl LocalConsumer {
     }
 
     pub(crate) fn metrics(&self) -> ConsumerMetrics {
-        let (now, partitions) = (self.setup.now(), self.positions.metrics());
+        let (now, partitions) = (self.context.now(), self.positions.metrics());
         let (heartbeats, last_heartbeat) = self.membership.heartbeats();
-        let group = self.counters.group.read(now, partitions.len(), heartbeats, last_heartbeat);
-        self.counters.read(now, partitions, group)
+        let group = self.counters.group.snapshot(now, partitions.len(), heartbeats, last_heartbeat);
+        self.counters.snapshot(now, partitions, group)
     }
 
     #[cfg(test)]
@@ -99,9 +99,9 @@ impl LocalConsumer {
 impl LocalConsumer {
     pub(crate) fn subscribe(&mut self, topics: Vec<Arc<str>>, listener: Box<dyn RebalanceListener>) -> Result<()> {
         if topics != self.subscription.topics() {
-            self.setup.engine().topics.tell_missing(&topics);
+            self.context.engine().topics.warn_about_missing(&topics);
         }
-        self.subscribe_by(Mode::Topics, topics, listener)
+        self.set_subscription(SubscriptionMode::Topics, topics, listener)
     }
 
     pub(crate) fn subscribe_pattern(
@@ -109,7 +109,7 @@ impl LocalConsumer {
         pattern: TopicPattern,
         listener: Box<dyn RebalanceListener>,
     ) -> Result<()> {
-        self.subscribe_by(Mode::Pattern(pattern), Vec::new(), listener)
+        self.set_subscription(SubscriptionMode::Pattern(pattern), Vec::new(), listener)
     }
 
     pub(crate) fn subscribe_group_pattern(
@@ -117,32 +117,37 @@ impl LocalConsumer {
         pattern: &str,
         listener: Box<dyn RebalanceListener>,
     ) -> Result<()> {
-        if self.setup.config().get_group_protocol() == GroupProtocol::Classic {
+        if self.context.config().get_group_protocol() == GroupProtocol::Classic {
             let reason = "subscribe_group_pattern requires group.protocol=consumer; with the classic protocol, use \
              subscribe_pattern";
             return Err(Error::illegal_state(reason));
         }
-        understand(pattern)?;
-        self.subscribe_by(Mode::GroupPattern(pattern.into()), Vec::new(), listener)
+        compile_pattern(pattern)?;
+        self.set_subscription(SubscriptionMode::GroupPattern(pattern.into()), Vec::new(), listener)
     }
 
-    fn subscribe_by(&mut self, mode: Mode, topics: Vec<Arc<str>>, listener: Box<dyn RebalanceListener>) -> Result<()> {
-        self.setup.engine().check_open()?;
+    fn set_subscription(
+        &mut self,
+        mode: SubscriptionMode,
+        topics: Vec<Arc<str>>,
+        listener: Box<dyn RebalanceListener>,
+    ) -> Result<()> {
+        self.context.engine().check_open()?;
         self.group()?;
-        if self.setup.config().get_partition_assignment_strategy().is_empty() {
+        if self.context.config().get_partition_assignment_strategy().is_empty() {
             return Err(Error::illegal_state("cannot subscribe: partition.assignment.strategy is empty"));
         }
-        self.subscription.subscribe(mode, topics, self.setup.engine().topics.version())?;
-        self.waiting.forget();
+        self.subscription.subscribe(mode, topics, self.context.engine().topics.version())?;
+        self.waiting.clear_watch();
         self.callbacks.set_listener(listener);
         self.positions.drop_fetched();
         Ok(())
     }
 
     pub(crate) fn assign(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.setup.engine().check_open()?;
+        self.context.engine().check_open()?;
         if self.subscription.is_by_group() {
-            return Err(exclusive_modes());
+            return Err(mode_conflict_error());
         }
         if partitions.is_empty() {
             return self.unsubscribe();
@@ -150,22 +155,22 @@ impl LocalConsumer {
         let mut names = partitions.to_vec();
         names.sort();
         names.dedup();
-        let found = names.iter().map(|name| self.setup.engine().topics.partition(name)).collect::<Result<_>>()?;
+        let found = names.iter().map(|name| self.context.engine().topics.partition(name)).collect::<Result<_>>()?;
         self.commit_before_assign();
-        self.waiting.forget();
-        self.subscription.note_assigned();
+        self.waiting.clear_watch();
+        self.subscription.set_manual();
         self.positions.set_partitions(found);
-        self.notice_topics();
+        self.refresh_topics();
         Ok(())
     }
 
     /// Returns whether the broker's topic list has changed since the last call. If so, switches to the new partitions
     /// of recreated topics.
-    fn notice_topics(&mut self) -> bool {
-        let topics = &self.setup.engine().topics;
-        let has_changed = self.subscription.note_version(topics.version()); // read first, so that no change is missed
+    fn refresh_topics(&mut self) -> bool {
+        let topics = &self.context.engine().topics;
+        let has_changed = self.subscription.update_version(topics.version()); // read first, so that no change is missed
         if has_changed {
-            self.positions.renew(topics);
+            self.positions.replace_recreated(topics);
         }
         has_changed
     }
@@ -174,32 +179,32 @@ impl LocalConsumer {
 /// Unsubscribing and closing.
 impl LocalConsumer {
     pub(crate) fn unsubscribe(&mut self) -> Result<()> {
-        self.setup.engine().check_process()?;
+        self.context.engine().check_process()?;
         self.leave(GroupMembershipOperation::Default)
     }
 
     pub(crate) fn close_now(&mut self, options: CloseOptions) -> Result<()> {
-        self.setup.engine().check_process()?;
+        self.context.engine().check_process()?;
         self.commits.begin_closing();
         if std::mem::replace(&mut self.is_closed, true) {
             return Ok(());
         }
         let committed = if options.timeout.is_zero() {
-            self.commits.hurry(self.setup.now());
+            self.commits.make_due(self.context.now());
             self.auto_commit_if_due();
-            self.tell_commits();
+            self.report_commits();
             Ok(())
         } else {
             let committed = self.commit_all(options.timeout);
             self.await_commits();
             committed
         };
-        committed.and(self.finish(options.membership))
+        committed.and(self.finish_close(options.membership))
     }
 
     pub(crate) async fn close_async(&mut self) -> Result<()> {
         self.commits.begin_closing();
-        let mut retries = Retries::new(&self.setup, CloseOptions::new().timeout);
+        let mut retries = CommitRetries::new(&self.context, CloseOptions::new().timeout);
         let committed = loop {
             let committed = match self.auto_commit_async() {
                 Ok(Some(commit)) => commit.await,
@@ -207,49 +212,49 @@ impl LocalConsumer {
                 Err(error) => Err(error),
             };
             match committed {
-                Err(error) if retries.wait_as_task(self.setup.engine(), &error).await => {}
+                Err(error) if retries.wait_async(self.context.engine(), &error).await => {}
                 committed => break committed,
             }
         };
         if let Some(commit) = self.commits.last() {
             let _ = commit.await; // each commit reports its own result
         }
-        committed.and(self.finish(GroupMembershipOperation::Default))
+        committed.and(self.finish_close(GroupMembershipOperation::Default))
     }
 
     /// Completes a close after the final commit: leaves the group, reports commit results and closes the interceptors.
-    fn finish(&mut self, membership: GroupMembershipOperation) -> Result<()> {
+    fn finish_close(&mut self, membership: GroupMembershipOperation) -> Result<()> {
         self.is_closed = true;
-        self.tell_commits(); // while the partitions are still assigned
+        self.report_commits(); // while the partitions are still assigned
         let left = self.leave(membership);
-        self.tell_commits(); // commits that the listener made
+        self.report_commits(); // commits that the listener made
         self.commits.close();
         self.callbacks.close();
         left
     }
 
     fn leave(&mut self, operation: GroupMembershipOperation) -> Result<()> {
-        self.waiting.forget();
-        let told = self.tell_leaving();
+        self.waiting.clear_watch();
+        let notified = self.notify_leaving();
         self.leave_group(operation);
-        self.fetcher.take_failure();
-        self.commits.note_committed(false);
+        self.fetcher.take_error();
+        self.commits.on_commit_result(false);
         self.callbacks.take_listener();
         self.subscription = Subscription::default();
         if self.commits.is_closing() {
             self.positions = Positions::default(); // no need to remember former positions
         } else {
-            self.positions.end();
+            self.positions.clear();
         }
-        told
+        notified
     }
 
     fn leave_group(&mut self, operation: GroupMembershipOperation) {
         let stays = match operation {
-            GroupMembershipOperation::Default => self.setup.config().get_group_instance_id().is_some(),
+            GroupMembershipOperation::Default => self.context.config().get_group_instance_id().is_some(),
             operation => matches!(operation, GroupMembershipOperation::RemainInGroup),
         };
-        self.membership.end(stays, &mut self.counters.group);
+        self.membership.leave(stays, &mut self.counters.group);
     }
 }
 
@@ -258,11 +263,11 @@ impl Drop for LocalConsumer {
     /// thread does not commit, because it may not have processed its records, and does not call the listener. In a
     /// forked child process, it does nothing.
     fn drop(&mut self) {
-        if self.setup.engine().check_process().is_err() {
+        if self.context.engine().check_process().is_err() {
             // Leak the member, the watch and the interceptors. They belong to the parent process, and dropping them
             // would act on its behalf.
-            self.membership.forget();
-            std::mem::forget(self.waiting.take());
+            self.membership.leak();
+            std::mem::forget(self.waiting.take_watch());
             self.callbacks.abandon();
         } else if thread::panicking() {
             self.commits.begin_closing();
@@ -273,11 +278,11 @@ impl Drop for LocalConsumer {
     }
 }
 
-impl Tells for LocalConsumer {
-    fn lend<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T> {
-        let mut vacant = LocalConsumer::with(self.setup.vacant());
-        vacant.is_closed = true;
-        let mut consumer = Consumer { backend: ConsumerBackend::Local(std::mem::replace(self, vacant)) };
+impl NotifyApplication for LocalConsumer {
+    fn with_consumer<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T> {
+        let mut placeholder = LocalConsumer::with(self.context.placeholder());
+        placeholder.is_closed = true;
+        let mut consumer = Consumer { backend: ConsumerBackend::Local(std::mem::replace(self, placeholder)) };
         let outcome = catch_unwind(AssertUnwindSafe(|| call(&mut consumer)));
         match consumer.backend {
             ConsumerBackend::Local(own) => *self = own,
@@ -287,12 +292,12 @@ impl Tells for LocalConsumer {
         outcome
     }
 
-    fn sent_commits(&mut self) -> &mut SentCommits {
+    fn pending_commits(&mut self) -> &mut PendingCommits {
         self.commits.sent()
     }
 
-    fn is_telling(&mut self) -> &mut bool {
-        self.callbacks.is_telling()
+    fn is_in_callback(&mut self) -> &mut bool {
+        self.callbacks.is_in_callback()
     }
 
     fn interceptors(&self) -> &Interceptors {
@@ -304,7 +309,7 @@ impl fmt::Debug for LocalConsumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (topics, assignment) = (self.subscription.topics(), self.assignment()); // a `Partition` would print the whole engine
         let mut debug = f.debug_struct("Consumer");
-        debug.field("config", self.setup.config()).field("topics", &topics).field("assignment", &assignment);
+        debug.field("config", self.context.config()).field("topics", &topics).field("assignment", &assignment);
         debug.finish_non_exhaustive()
     }
 }

@@ -8,24 +8,24 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, Ordering};
 
 /// The broker and the configuration of a consumer, which never change.
-pub(super) struct Setup {
+pub(super) struct ConsumerContext {
     engine: Arc<Engine>,
     config: ConsumerConfig,
     /// A number that is unique within the broker, for the default `client.id`.
     number: u64,
 }
 
-impl Setup {
+impl ConsumerContext {
     /// Creates the context. `config` must already be validated.
     pub(super) fn new(engine: Arc<Engine>, config: ConsumerConfig) -> Self {
-        let number = engine.consumers.fetch_add(1, Ordering::Relaxed) + 1;
-        Setup { engine, config, number }
+        let number = engine.consumers_created.fetch_add(1, Ordering::Relaxed) + 1;
+        ConsumerContext { engine, config, number }
     }
 
     /// Returns a context for the inert consumer that stands in while the real one is lent to an application callback.
-    pub(super) fn vacant(&self) -> Self {
+    pub(super) fn placeholder(&self) -> Self {
         let config = ConsumerConfig::new().enable_auto_commit(false);
-        Setup { engine: Arc::clone(&self.engine), config, number: self.number }
+        ConsumerContext { engine: Arc::clone(&self.engine), config, number: self.number }
     }
 
     pub(super) fn engine(&self) -> &Arc<Engine> {

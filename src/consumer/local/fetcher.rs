@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use super::context::Setup;
-use super::positions::{Found, PartitionState, Partitions, Positions};
+use super::context::ConsumerContext;
+use super::positions::{AssignedPartitions, FetchResults, PartitionState, Positions};
 use crate::config::ConsumerConfig;
 use crate::consumer::records::ConsumerRecords;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Look};
+use crate::topic::{FetchOptions, FetchPass};
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
@@ -17,27 +17,27 @@ use crate::wait::Waiter;
 /// It stores the first partition error, and returns it from the current poll if that has no records, or else from the
 /// next one. The partition's position does not move, so the error repeats until the application handles it.
 #[derive(Debug, Default)]
-pub(super) struct Fetcher {
+pub(super) struct FetchCollector {
     /// When `fetch.max.wait.ms` expires, after which a fetch returns less than `fetch.min.bytes`.
-    until: Option<Instant>,
-    failure: Option<Error>,
+    wait_deadline: Option<Instant>,
+    deferred_error: Option<Error>,
 }
 
 /// The result of a fetch that found too little data to return.
-pub(super) struct Short {
+pub(super) struct InsufficientFetch {
     /// The data found per partition. It excludes parked partitions, which wake the consumer themselves.
-    pub(super) found: Found,
+    pub(super) found: FetchResults,
     /// The number of additional bytes to wait for.
     pub(super) missing: usize,
 }
 
 /// Fetching and draining.
-impl Fetcher {
+impl FetchCollector {
     /// Returns whether a fetch is needed because no records are buffered. Buffers are drained first, which bounds
     /// memory to one fetch.
-    pub(super) fn is_due(partitions: &mut Partitions) -> bool {
-        partitions.wake_up();
-        !partitions.awake().any(PartitionState::is_ready)
+    pub(super) fn needs_fetch(partitions: &mut AssignedPartitions) -> bool {
+        partitions.activate_woken();
+        !partitions.active().any(PartitionState::is_ready)
     }
 
     /// Fetches from every fetchable partition in fetch order, and moves those that fail to the end of the order.
@@ -48,28 +48,30 @@ impl Fetcher {
     pub(super) fn fetch(
         &mut self,
         config: &ConsumerConfig,
-        partitions: &mut Partitions,
+        partitions: &mut AssignedPartitions,
         waiter: &Arc<Waiter>,
         is_by_group: bool,
-        is_last: bool,
-    ) -> Result<usize, Short> {
-        let options = options(config, partitions.awake().map(PartitionState::fetched_bytes).sum());
-        let Some(front) = partitions.awake().next() else { return Err(Short { found: Vec::new(), missing: 1 }) };
-        let mut look = Look::new(&options, front.partition().fetch_limits());
-        let mut found = Found::new();
+        is_wait_over: bool,
+    ) -> Result<usize, InsufficientFetch> {
+        let options = options(config, partitions.active().map(PartitionState::fetched_bytes).sum());
+        let Some(front) = partitions.active().next() else {
+            return Err(InsufficientFetch { found: Vec::new(), missing: 1 });
+        };
+        let mut pass = FetchPass::new(&options, front.partition().fetch_limits());
+        let mut found = FetchResults::new();
         // Whether a partition was reset or failed, so that the poll should continue without waiting.
         let mut has_moved = false;
         let mut failed = Vec::new();
-        partitions.visit_awake(|number, state| {
+        partitions.visit_active(|number, state| {
             let Some(offset) = state.position().offset().filter(|_| state.is_fetchable()) else { return };
-            match look.read(state.partition(), offset, &options) {
+            match pass.read(state.partition(), offset, &options) {
                 Ok(fetched) => {
                     if fetched.is_empty() {
-                        state.pass_over(&fetched);
+                        state.skip_empty_fetch(&fetched);
                     }
                     found.push((number, Arc::clone(state.partition()), fetched));
                 }
-                Err(_) if is_by_group && state.is_gone() => {}
+                Err(_) if is_by_group && state.is_deleted() => {}
                 Err(error) => {
                     has_moved = true;
                     if let Err(error) = state.reset_after(error, config.get_auto_offset_reset()) {
@@ -81,12 +83,12 @@ impl Fetcher {
         });
         // If there is no data at all, wait for the first byte even when `fetch.min.bytes` does not apply.
         let is_nothing = !has_moved && found.iter().all(|(.., fetched)| fetched.is_empty());
-        let missing = look.missing().filter(|_| !is_last).or(is_nothing.then_some(1));
+        let missing = pass.missing().filter(|_| !is_wait_over).or(is_nothing.then_some(1));
         if config.get_fetch_min_bytes() <= 1 {
-            partitions.let_rest(&mut found, waiter); // a larger minimum must sum the bytes of all partitions
+            partitions.park_idle(&mut found, waiter); // a larger minimum must sum the bytes of all partitions
         }
         if let Some(missing) = missing {
-            return Err(Short { found, missing });
+            return Err(InsufficientFetch { found, missing });
         }
         let bytes = fill(partitions, found, config.get_check_crcs());
         for number in failed {
@@ -99,7 +101,7 @@ impl Fetcher {
     /// buffer was emptied goes to the end of the fetch order.
     ///
     /// Follows Kafka's `FetchCollector.collectFetch`.
-    pub(super) fn drain(&mut self, config: &ConsumerConfig, partitions: &mut Partitions) -> ConsumerRecords {
+    pub(super) fn drain(&mut self, config: &ConsumerConfig, partitions: &mut AssignedPartitions) -> ConsumerRecords {
         let (mut taken, mut left) = (ConsumerRecords::default(), config.get_max_poll_records());
         while 0 < left
             && let Some((number, state)) = partitions.next_ready()
@@ -122,74 +124,76 @@ impl Fetcher {
 }
 
 /// The wait for `fetch.min.bytes`.
-impl Fetcher {
+impl FetchCollector {
     /// Returns when the wait for `fetch.min.bytes` ends, if one is in progress.
-    pub(super) fn until(&self) -> Option<Instant> {
-        self.until
+    pub(super) fn wait_deadline(&self) -> Option<Instant> {
+        self.wait_deadline
     }
 
     /// Returns whether `fetch.max.wait.ms` has expired at `now`.
     pub(super) fn is_wait_over(&self, now: Instant) -> bool {
-        self.until.is_some_and(|until| until <= now)
+        self.wait_deadline.is_some_and(|wait_deadline| wait_deadline <= now)
     }
 
     /// Stops the `fetch.max.wait.ms` timer. It restarts with the next fetch that finds too little.
     pub(super) fn end_wait(&mut self) {
-        self.until = None;
+        self.wait_deadline = None;
     }
 
     /// Starts the `fetch.max.wait.ms` timer unless it is running. If it has expired without any data (`is_over`), stops
     /// it instead.
-    pub(super) fn time_wait(&mut self, setup: &Setup, is_over: bool) {
+    pub(super) fn update_wait_timer(&mut self, context: &ConsumerContext, is_over: bool) {
         if is_over {
             self.end_wait();
-        } else if setup.config().get_fetch_min_bytes() > 1 && self.until.is_none() {
-            self.until = setup.now().checked_add(setup.config().get_fetch_max_wait());
+        } else if context.config().get_fetch_min_bytes() > 1 && self.wait_deadline.is_none() {
+            self.wait_deadline = context.now().checked_add(context.config().get_fetch_max_wait());
         }
     }
 }
 
 /// The deferred error.
-impl Fetcher {
+impl FetchCollector {
     /// Stores an error for the next poll. Seeking in the affected partition discards it. Only the first error is
     /// stored, because the others will occur again.
     pub(super) fn defer_error(&mut self, error: Error) {
-        self.failure.get_or_insert(error);
+        self.deferred_error.get_or_insert(error);
     }
 
     /// Takes the deferred error, if there is one.
-    pub(super) fn take_failure(&mut self) -> Option<Error> {
-        self.failure.take()
+    pub(super) fn take_error(&mut self) -> Option<Error> {
+        self.deferred_error.take()
     }
 
     /// Takes the deferred error, but discards it if all the partitions that it affects have been unassigned.
-    pub(super) fn take_failure_of(&mut self, positions: &Positions) -> Option<Error> {
-        self.failure.take().filter(|error| {
-            let concerned = concerned(error);
-            concerned.is_empty() || concerned.iter().any(|partition| positions.get(partition).is_ok())
+    pub(super) fn take_error_if_assigned(&mut self, positions: &Positions) -> Option<Error> {
+        self.deferred_error.take().filter(|error| {
+            let affected_partitions = affected_partitions(error);
+            affected_partitions.is_empty()
+                || affected_partitions.iter().any(|partition| positions.get(partition).is_ok())
         })
     }
 
     /// Discards a deferred error of partitions that were repositioned, because it refers to the old position. If it
     /// still applies, it occurs again.
-    pub(super) fn note_sought(&mut self, partitions: &[TopicPartition]) {
-        self.failure.take_if(|error| concerned(error).iter().any(|partition| partitions.contains(partition)));
+    pub(super) fn on_seek(&mut self, partitions: &[TopicPartition]) {
+        self.deferred_error
+            .take_if(|error| affected_partitions(error).iter().any(|partition| partitions.contains(partition)));
     }
 }
 
 /// Moves fetched data into the partitions' buffers. Returns the number of bytes.
-fn fill(partitions: &mut Partitions, found: Found, checks_crcs: bool) -> usize {
+fn fill(partitions: &mut AssignedPartitions, found: FetchResults, checks_crcs: bool) -> usize {
     let bytes = found.iter().map(|(.., fetched)| fetched.len()).sum();
     for (number, _, fetched) in found.into_iter().filter(|(.., fetched)| !fetched.is_empty()) {
-        if let Some(state) = partitions.at(number) {
-            state.keep(fetched, checks_crcs);
+        if let Some(state) = partitions.get_by_key(number) {
+            state.set_buffer(fetched, checks_crcs);
         }
     }
     bytes
 }
 
 /// Returns the partitions that an error affects, or none if it is not specific to partitions.
-fn concerned(error: &Error) -> Vec<TopicPartition> {
+fn affected_partitions(error: &Error) -> Vec<TopicPartition> {
     match error.kind() {
         ErrorKind::NoOffsetForPartition { partitions } => partitions.clone(),
         ErrorKind::UnknownTopicOrPartition { topic, partition: Some(number) } => {

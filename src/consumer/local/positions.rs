@@ -14,16 +14,16 @@ mod resolution;
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use self::former::Left;
+use self::former::FormerPositions;
 pub(super) use self::partition_state::PartitionState;
-pub(super) use self::partitions::{Found, Partitions};
+pub(super) use self::partitions::{AssignedPartitions, FetchResults};
 pub(super) use self::position::Position;
-pub(super) use self::recreated_topics::is_made_anew;
-pub(super) use self::resolution::{UNSTABLE_PAUSE, wait_until_stable};
+pub(super) use self::recreated_topics::is_recreated;
+pub(super) use self::resolution::{UNSTABLE_RECHECK_INTERVAL, wait_until_stable};
 use crate::client::OffsetAndMetadata;
 use crate::config::{AutoOffsetReset, ConsumerConfig, IsolationLevel};
 use crate::consumer::metrics::PartitionMetrics;
-use crate::consumer::mode::not_assigned;
+use crate::consumer::mode::not_assigned_error;
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::topic::{Partition, Topics};
@@ -35,9 +35,9 @@ pub(super) struct Positions {
     /// The consumer's `group.id`, if it has one.
     group: Option<Arc<str>>,
     level: IsolationLevel,
-    partitions: Partitions,
+    partitions: AssignedPartitions,
     /// The last positions of partitions that are no longer assigned.
-    left: Left,
+    former: FormerPositions,
     /// Partitions that were paused when they were revoked. They stay paused if the same rebalance assigns them again.
     paused: Vec<Arc<Partition>>,
 }
@@ -54,37 +54,37 @@ impl Positions {
     /// that were just revoked and come back stay paused too. A partition of a recreated topic counts as new.
     pub(super) fn set_partitions(&mut self, partitions: Vec<Arc<Partition>>) {
         let wanted: HashSet<_> = partitions.iter().map(Arc::as_ptr).collect();
-        self.keep(|state| wanted.contains(&Arc::as_ptr(state.partition())));
+        self.retain(|state| wanted.contains(&Arc::as_ptr(state.partition())));
         let kept: HashSet<_> = self.partitions.iter().map(|state| Arc::as_ptr(state.partition())).collect();
         let new = partitions.into_iter().filter(|partition| !kept.contains(&Arc::as_ptr(partition)));
         let paused: HashSet<_> = self.paused.drain(..).map(|partition| Arc::as_ptr(&partition)).collect();
         self.partitions.extend(new.map(|partition| {
-            let (position, is_paused) = (self.left.take(&partition), paused.contains(&Arc::as_ptr(&partition)));
+            let (position, is_paused) = (self.former.take(&partition), paused.contains(&Arc::as_ptr(&partition)));
             PartitionState::new(partition, self.group.as_ref(), self.level, position, is_paused)
         }));
     }
 
     /// Revokes these partitions, remembering which were paused in case the next
     /// [`set_partitions`](Positions::set_partitions) assigns them again.
-    pub(super) fn give_up(&mut self, partitions: &[TopicPartition]) {
-        let given_up: HashSet<_> = partitions.iter().collect();
-        let is_paused = |state: &&PartitionState| state.is_paused() && given_up.contains(state.partition().name());
+    pub(super) fn revoke(&mut self, partitions: &[TopicPartition]) {
+        let revoked: HashSet<_> = partitions.iter().collect();
+        let is_paused = |state: &&PartitionState| state.is_paused() && revoked.contains(state.partition().name());
         self.paused.extend(self.partitions.iter().filter(is_paused).map(|state| Arc::clone(state.partition())));
-        self.keep(|state| !given_up.contains(state.partition().name()));
+        self.retain(|state| !revoked.contains(state.partition().name()));
     }
 
     /// Unassigns all partitions, and remembers only their positions.
-    pub(super) fn end(&mut self) {
-        self.keep(|_| false);
+    pub(super) fn clear(&mut self) {
+        self.retain(|_| false);
         self.paused.clear();
     }
 
     /// Unassigns the partitions that do not match the predicate, and remembers their positions.
-    fn keep(&mut self, is_wanted: impl Fn(&PartitionState) -> bool) {
+    fn retain(&mut self, predicate: impl Fn(&PartitionState) -> bool) {
         self.partitions.retain(|state| {
-            let stays = is_wanted(state);
+            let stays = predicate(state);
             if !stays {
-                self.left.note(state);
+                self.former.remember(state);
             }
             stays
         });
@@ -92,17 +92,17 @@ impl Positions {
 
     /// Returns the assigned partitions, sorted.
     pub(super) fn names(&self) -> Vec<TopicPartition> {
-        self.names_of(|_| true)
+        self.names_matching(|_| true)
     }
 
     /// Returns the paused partitions, sorted.
     pub(super) fn paused(&self) -> Vec<TopicPartition> {
-        self.names_of(PartitionState::is_paused)
+        self.names_matching(PartitionState::is_paused)
     }
 
     /// Returns the assigned partitions that match the predicate, sorted.
-    fn names_of(&self, is_wanted: impl Fn(&PartitionState) -> bool) -> Vec<TopicPartition> {
-        let wanted = self.partitions.iter().filter(|state| is_wanted(state));
+    fn names_matching(&self, predicate: impl Fn(&PartitionState) -> bool) -> Vec<TopicPartition> {
+        let wanted = self.partitions.iter().filter(|state| predicate(state));
         let mut names: Vec<_> = wanted.map(|state| state.partition().name().clone()).collect();
         names.sort();
         names
@@ -110,16 +110,16 @@ impl Positions {
 
     /// Returns the state of a partition, or an error if it is not assigned.
     pub(super) fn get(&self, partition: &TopicPartition) -> Result<&PartitionState> {
-        self.partitions.get(partition).ok_or_else(|| not_assigned(partition))
+        self.partitions.get(partition).ok_or_else(|| not_assigned_error(partition))
     }
 
     /// Returns the mutable state of a partition, or an error if it is not assigned.
     fn get_mut(&mut self, partition: &TopicPartition) -> Result<&mut PartitionState> {
-        self.partitions.get_mut(partition).ok_or_else(|| not_assigned(partition))
+        self.partitions.get_mut(partition).ok_or_else(|| not_assigned_error(partition))
     }
 
     /// Returns the partitions, for fetching.
-    pub(super) fn partitions_mut(&mut self) -> &mut Partitions {
+    pub(super) fn partitions_mut(&mut self) -> &mut AssignedPartitions {
         &mut self.partitions
     }
 }
@@ -157,10 +157,10 @@ impl Positions {
     ///
     /// Follows Kafka's `SubscriptionState.allConsumed`.
     pub(super) fn consumed(&mut self, policy: AutoOffsetReset) -> Vec<(Arc<Partition>, OffsetAndMetadata)> {
-        self.resolve_sought(policy);
+        self.resolve_seeks(policy);
         let position = |state: &PartitionState| {
             let consumed =
-                state.position().consumed()?.found_in(state.partition().name(), state.partition().topic_id());
+                state.position().consumed()?.with_origin(state.partition().name(), state.partition().topic_id());
             Some((Arc::clone(state.partition()), consumed))
         };
         self.partitions.iter().filter_map(position).collect()
@@ -168,16 +168,16 @@ impl Positions {
 
     /// Attaches the topic ids of the assigned partitions to explicit offsets that have none, so that a recreated topic
     /// is detected.
-    pub(super) fn in_their_topics<'o>(
+    pub(super) fn with_topic_ids<'o>(
         &self,
         offsets: &'o [(TopicPartition, OffsetAndMetadata)],
     ) -> Cow<'o, [(TopicPartition, OffsetAndMetadata)]> {
-        if offsets.iter().all(|(_, offset)| offset.is_found()) {
+        if offsets.iter().all(|(_, offset)| offset.has_origin()) {
             return Cow::Borrowed(offsets);
         }
         let in_topic = |(name, offset): &(TopicPartition, OffsetAndMetadata)| match self.get(name) {
-            Ok(state) if !offset.is_found() => {
-                (name.clone(), offset.clone().found_in(name, state.partition().topic_id()))
+            Ok(state) if !offset.has_origin() => {
+                (name.clone(), offset.clone().with_origin(name, state.partition().topic_id()))
             }
             _ => (name.clone(), offset.clone()),
         };

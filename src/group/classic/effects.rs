@@ -1,27 +1,27 @@
 //! The output of the classic group's state machine.
 
-use crate::group::event::{Answer, CallId, Joined, Refusal};
+use crate::group::event::{GroupError, GroupResponse, JoinGroupResponse, RequestId};
 use crate::group::record::GroupMetadata;
 
 /// The responses, record and notifications that result from one event in a classic group.
 #[derive(Debug, Default)]
-pub(in crate::group) struct Effects {
+pub(in crate::group) struct GroupEffects {
     /// Responses that can be sent now. Responses that depend on `record` are produced once the outcome of its append is
     /// known.
-    pub(in crate::group) answers: Vec<(CallId, Answer)>,
+    pub(in crate::group) responses: Vec<(RequestId, GroupResponse)>,
     /// A record that the caller must append before it passes any other event to this group. The caller must then report
-    /// the outcome to [`written`](super::ClassicGroup::written).
+    /// the outcome to [`on_record_written`](super::ClassicGroup::on_record_written).
     pub(in crate::group) record: Option<GroupMetadata>,
     /// The ids of members that must act: they have yet to rejoin for a rebalance, or they were removed from the group.
     pub(in crate::group) notified: Vec<String>,
 }
 
-impl Effects {
-    pub(super) fn joined(&mut self, call: CallId, answer: Result<Joined, Refusal>) {
-        self.answers.push((call, Answer::Joined(answer)));
+impl GroupEffects {
+    pub(super) fn respond_to_join(&mut self, request_id: RequestId, response: Result<JoinGroupResponse, GroupError>) {
+        self.responses.push((request_id, GroupResponse::Join(response)));
     }
 
-    pub(super) fn synced(&mut self, call: CallId, answer: Result<Vec<u8>, Refusal>) {
-        self.answers.push((call, Answer::Synced(answer)));
+    pub(super) fn respond_to_sync(&mut self, request_id: RequestId, response: Result<Vec<u8>, GroupError>) {
+        self.responses.push((request_id, GroupResponse::Sync(response)));
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::effects::Effects;
-use super::member::Member;
-use super::members::Members;
-use super::phase::{ClassicState, Phase};
-use super::replacement::Replacement;
-use crate::group::event::{LeavingMember, MemberIdentity, Now, Refusal};
+use super::effects::GroupEffects;
+use super::member::ClassicGroupMember;
+use super::members::ClassicGroupMembers;
+use super::phase::{ClassicPhase, ClassicState};
+use super::replacement::StaticReplacement;
+use crate::group::event::{EventTime, GroupError, LeavingMember, MemberIdentity};
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
@@ -32,9 +32,9 @@ pub(in crate::group) struct ClassicConfig {
 #[derive(Clone, Debug)]
 pub(in crate::group) struct ClassicGroup {
     pub(super) config: Arc<ClassicConfig>,
-    pub(super) phase: Phase,
+    pub(super) phase: ClassicPhase,
     /// The time at which the group entered its current state, if known.
-    pub(super) since: Option<Timestamp>,
+    pub(super) state_timestamp: Option<Timestamp>,
     /// The protocol type of the members, which is `consumer` for consumers. Empty until the first member joins.
     pub(super) protocol_type: String,
     /// The generation id, which each completed rebalance increments.
@@ -43,11 +43,11 @@ pub(in crate::group) struct ClassicGroup {
     pub(super) protocol: Option<String>,
     /// The member id of the leader, which runs the assignor. `None` until the next generation if the leader has left.
     pub(super) leader: Option<String>,
-    pub(super) members: Members,
+    pub(super) members: ClassicGroupMembers,
     /// Member ids that were issued with `MemberIdRequired` but have not joined yet, each with its expiry time.
-    pub(super) pending: BTreeMap<String, Instant>,
+    pub(super) pending_members: BTreeMap<String, Instant>,
     /// The replacement of a static member, while its new member id is being written to the log.
-    pub(super) replacement: Option<Replacement>,
+    pub(super) replacement: Option<StaticReplacement>,
     /// A lower bound on the earliest timer deadline.
     pub(super) next_deadline: Option<Instant>,
 }
@@ -57,14 +57,14 @@ impl ClassicGroup {
     pub(in crate::group) fn new(config: &Arc<ClassicConfig>) -> Self {
         ClassicGroup {
             config: Arc::clone(config),
-            phase: Phase::Empty,
-            since: None,
+            phase: ClassicPhase::Empty,
+            state_timestamp: None,
             protocol_type: String::new(),
             generation: 0,
             protocol: None,
             leader: None,
-            members: Members::default(),
-            pending: BTreeMap::new(),
+            members: ClassicGroupMembers::default(),
+            pending_members: BTreeMap::new(),
             replacement: None,
             next_deadline: None,
         }
@@ -74,13 +74,13 @@ impl ClassicGroup {
     ///
     /// # Errors
     ///
-    /// [`RebalanceInProgress`](Refusal::RebalanceInProgress) means that the member must rejoin; its session is still
+    /// [`RebalanceInProgress`](GroupError::RebalanceInProgress) means that the member must rejoin; its session is still
     /// restarted. Other errors mean that the member is not in the group, or is in an old generation.
-    pub(in crate::group) fn heartbeat(&mut self, member: &MemberIdentity, now: Now) -> Result<(), Refusal> {
-        let session_end = self.present_member(member)?.restart_session(now.instant);
+    pub(in crate::group) fn heartbeat(&mut self, member: &MemberIdentity, now: EventTime) -> Result<(), GroupError> {
+        let session_end = self.validate_member(member)?.restart_session(now.instant);
         self.arm(session_end);
         match self.phase {
-            Phase::PreparingRebalance { .. } => Err(Refusal::RebalanceInProgress),
+            ClassicPhase::PreparingRebalance { .. } => Err(GroupError::RebalanceInProgress),
             _ => Ok(()),
         }
     }
@@ -89,16 +89,20 @@ impl ClassicGroup {
     /// commit from outside the group.
     ///
     /// Follows Kafka's `ClassicGroup.validateOffsetCommit`.
-    pub(in crate::group) fn commit(&mut self, member: Option<&MemberIdentity>, now: Now) -> Result<(), Refusal> {
+    pub(in crate::group) fn commit(
+        &mut self,
+        member: Option<&MemberIdentity>,
+        now: EventTime,
+    ) -> Result<(), GroupError> {
         let has_generation = member.is_some_and(|member| 0 <= member.generation);
         match (self.phase, member) {
-            (Phase::Dead, _) => Err(Refusal::CoordinatorNotAvailable),
-            (Phase::Empty, _) if !has_generation => Ok(()),
-            (_, None) => Err(Refusal::UnknownMemberId),
+            (ClassicPhase::Dead, _) => Err(GroupError::CoordinatorNotAvailable),
+            (ClassicPhase::Empty, _) if !has_generation => Ok(()),
+            (_, None) => Err(GroupError::UnknownMemberId),
             (phase, Some(member)) => {
-                let member = self.present_member(member)?;
-                if let Phase::CompletingRebalance { .. } = phase {
-                    return Err(Refusal::RebalanceInProgress);
+                let member = self.validate_member(member)?;
+                if let ClassicPhase::CompletingRebalance { .. } = phase {
+                    return Err(GroupError::RebalanceInProgress);
                 }
                 let session_end = member.restart_session(now.instant);
                 self.arm(session_end);
@@ -111,27 +115,27 @@ impl ClassicGroup {
     pub(in crate::group) fn leave(
         &mut self,
         leaving: &[LeavingMember],
-        now: Now,
-    ) -> (Vec<Result<(), Refusal>>, Effects) {
-        let mut effects = Effects::default();
+        now: EventTime,
+    ) -> (Vec<Result<(), GroupError>>, GroupEffects) {
+        let mut effects = GroupEffects::default();
         let size = self.members.len();
-        let results = leaving.iter().map(|leaving| self.let_go(leaving, &mut effects)).collect();
-        self.get_on(size, now, &mut effects);
+        let results = leaving.iter().map(|leaving| self.remove_leaving_member(leaving, &mut effects)).collect();
+        self.rebalance_after_removal(size, now, &mut effects);
         (results, effects)
     }
 
-    fn let_go(&mut self, leaving: &LeavingMember, effects: &mut Effects) -> Result<(), Refusal> {
+    fn remove_leaving_member(&mut self, leaving: &LeavingMember, effects: &mut GroupEffects) -> Result<(), GroupError> {
         if self.state() == ClassicState::Dead {
-            return Err(Refusal::CoordinatorNotAvailable);
+            return Err(GroupError::CoordinatorNotAvailable);
         }
         let instance_id = leaving.instance_id.as_deref();
         let id = match (&leaving.member_id, instance_id) {
-            (Some(id), _) if self.pending.remove(id).is_some() => return Ok(()),
+            (Some(id), _) if self.pending_members.remove(id).is_some() => return Ok(()),
             (Some(id), _) => self.members.check(id, instance_id).map(|()| id.clone())?,
             (None, Some(instance_id)) => {
-                self.members.static_id(instance_id).ok_or(Refusal::UnknownMemberId)?.to_owned()
+                self.members.static_id(instance_id).ok_or(GroupError::UnknownMemberId)?.to_owned()
             }
-            (None, None) => return Err(Refusal::UnknownMemberId),
+            (None, None) => return Err(GroupError::UnknownMemberId),
         };
         self.remove(&id, effects);
         Ok(())
@@ -139,14 +143,14 @@ impl ClassicGroup {
 
     /// Marks the group `Dead` and fails all waiting join and sync requests. Called when the engine closes or the group
     /// is deleted.
-    pub(in crate::group) fn close(&mut self) -> Effects {
-        let mut effects = Effects::default();
-        self.phase = Phase::Dead;
-        for (_, call) in self.members.take_joins() {
-            effects.joined(call, Err(Refusal::CoordinatorNotAvailable));
+    pub(in crate::group) fn close(&mut self) -> GroupEffects {
+        let mut effects = GroupEffects::default();
+        self.phase = ClassicPhase::Dead;
+        for (_, request_id) in self.members.take_joins() {
+            effects.respond_to_join(request_id, Err(GroupError::CoordinatorNotAvailable));
         }
-        for call in self.members.iter_mut().filter_map(|member| member.syncing.take()) {
-            effects.synced(call, Err(Refusal::CoordinatorNotAvailable));
+        for request_id in self.members.iter_mut().filter_map(|member| member.awaiting_sync.take()) {
+            effects.respond_to_sync(request_id, Err(GroupError::CoordinatorNotAvailable));
         }
         self.next_deadline = None;
         effects
@@ -157,8 +161,8 @@ impl ClassicGroup {
     }
 
     /// Returns the time at which the group entered its current state, if known.
-    pub(in crate::group) fn since(&self) -> Option<Timestamp> {
-        self.since
+    pub(in crate::group) fn state_timestamp(&self) -> Option<Timestamp> {
+        self.state_timestamp
     }
 
     /// Returns the current generation id, or 0 before the first rebalance.
@@ -174,13 +178,13 @@ impl ClassicGroup {
     /// Returns the number of members, including pending members that were issued an id but have not joined yet.
     #[cfg(feature = "server")]
     pub(in crate::group) fn size(&self) -> usize {
-        self.members.len() + self.pending.len()
+        self.members.len() + self.pending_members.len()
     }
 
     /// Returns the bytes of client-supplied data that the group holds for its members.
     #[cfg(feature = "server")]
-    pub(in crate::group) fn said_len(&self) -> usize {
-        self.members.iter().map(Member::said_len).sum()
+    pub(in crate::group) fn member_data_len(&self) -> usize {
+        self.members.iter().map(ClassicGroupMember::data_len).sum()
     }
 
     /// Returns whether a static member has this instance id.
@@ -197,30 +201,30 @@ impl ClassicGroup {
     /// Returns whether the group can be dropped without loss: it has never had a generation, and has no members or
     /// pending members.
     pub(in crate::group) fn is_unused(&self) -> bool {
-        self.state() == ClassicState::Empty && self.generation == 0 && self.pending.is_empty()
+        self.state() == ClassicState::Empty && self.generation == 0 && self.pending_members.is_empty()
     }
 
     /// Returns the requesting member if it belongs to the current generation. The checks are in Kafka's order, which
     /// determines the error that the member gets.
-    pub(super) fn present_member(&mut self, identity: &MemberIdentity) -> Result<&mut Member, Refusal> {
-        if let Phase::Dead = self.phase {
-            return Err(Refusal::CoordinatorNotAvailable);
+    pub(super) fn validate_member(&mut self, identity: &MemberIdentity) -> Result<&mut ClassicGroupMember, GroupError> {
+        if let ClassicPhase::Dead = self.phase {
+            return Err(GroupError::CoordinatorNotAvailable);
         }
         self.members.check(&identity.member_id, identity.instance_id.as_deref())?;
         if identity.generation != self.generation {
-            return Err(Refusal::IllegalGeneration);
+            return Err(GroupError::IllegalGeneration);
         }
-        self.members.get_mut(&identity.member_id).ok_or(Refusal::UnknownMemberId)
+        self.members.get_mut(&identity.member_id).ok_or(GroupError::UnknownMemberId)
     }
 
     /// Removes a member and fails its waiting requests. The caller is responsible for starting a rebalance.
-    pub(super) fn remove(&mut self, id: &str, effects: &mut Effects) {
+    pub(super) fn remove(&mut self, id: &str, effects: &mut GroupEffects) {
         let Some(member) = self.members.remove(id) else { return };
-        if let Some(call) = member.joining {
-            effects.joined(call, Err(Refusal::UnknownMemberId));
+        if let Some(request_id) = member.awaiting_join {
+            effects.respond_to_join(request_id, Err(GroupError::UnknownMemberId));
         }
-        if let Some(call) = member.syncing {
-            effects.synced(call, Err(Refusal::UnknownMemberId));
+        if let Some(request_id) = member.awaiting_sync {
+            effects.respond_to_sync(request_id, Err(GroupError::UnknownMemberId));
         }
         if self.leader.as_ref() == Some(&member.id) {
             self.leader = None;

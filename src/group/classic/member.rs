@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use crate::group::event::{CallId, JoinGroup, Protocol};
+use crate::group::event::{JoinGroup, Protocol, RequestId};
 use crate::group::record::MemberMetadata;
 
 /// How long a new member may wait in its first join (Kafka's `classicGroupNewMemberJoinTimeoutMs`). The member may not
 /// know its id yet, so it cannot send heartbeats.
-const FIRST_JOIN: Duration = Duration::from_secs(300);
+const NEW_MEMBER_JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The coordinator's state for one member of a classic group.
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(super) struct ClassicGroupMember {
     pub(super) id: String,
     pub(super) instance_id: Option<String>,
     client_id: String,
@@ -24,9 +24,9 @@ pub(super) struct Member {
     /// generation.
     pub(super) assignment: Vec<u8>,
     /// The member's waiting `JoinGroup` request, which completes when the next generation starts.
-    pub(super) joining: Option<CallId>,
+    pub(super) awaiting_join: Option<RequestId>,
     /// The member's waiting `SyncGroup` request, which completes when the leader's assignment is recorded.
-    pub(super) syncing: Option<CallId>,
+    pub(super) awaiting_sync: Option<RequestId>,
     /// Whether the member is waiting in its first join.
     pub(super) is_new: bool,
     /// Whether the member has sent `SyncGroup` in this generation.
@@ -36,10 +36,10 @@ pub(super) struct Member {
     pub(super) session_end: Instant,
 }
 
-impl Member {
+impl ClassicGroupMember {
     /// Creates a member from its first `JoinGroup` request.
     pub(super) fn new(id: String, request: JoinGroup, now: Instant) -> Self {
-        let mut member = Member {
+        let mut member = ClassicGroupMember {
             id,
             instance_id: request.instance_id,
             client_id: request.client_id,
@@ -48,19 +48,19 @@ impl Member {
             rebalance_timeout: Duration::ZERO,
             protocols: request.protocols,
             assignment: Vec::new(),
-            joining: None,
-            syncing: None,
+            awaiting_join: None,
+            awaiting_sync: None,
             is_new: true,
             has_synced: false,
-            session_end: now + FIRST_JOIN,
+            session_end: now + NEW_MEMBER_JOIN_TIMEOUT,
         };
         member.set_timeouts(request.session_timeout, request.rebalance_timeout);
         member
     }
 
     /// Creates the member that replaces the static member `predecessor` under a new id, and inherits its assignment.
-    pub(super) fn succeeding(predecessor: &Member, request: JoinGroup, now: Instant) -> Self {
-        let mut member = Member::new(request.fresh_id.clone(), request, now);
+    pub(super) fn replacing(predecessor: &ClassicGroupMember, request: JoinGroup, now: Instant) -> Self {
+        let mut member = ClassicGroupMember::new(request.new_member_id.clone(), request, now);
         member.assignment.clone_from(&predecessor.assignment);
         member.has_synced = predecessor.has_synced;
         member.is_new = false;
@@ -69,26 +69,26 @@ impl Member {
     }
 
     /// Restores a member from a group metadata record. The record has only the assignor that the group chose.
-    pub(super) fn restored(recorded: &MemberMetadata, protocol: Option<&str>, now: Instant) -> Self {
+    pub(super) fn from_record(to_record: &MemberMetadata, protocol: Option<&str>, now: Instant) -> Self {
         let millis = |millis: i32| Duration::from_millis(u64::try_from(millis).unwrap_or(0));
         let name = protocol.unwrap_or_default().to_owned();
-        let mut member = Member {
-            id: recorded.member_id.clone(),
-            instance_id: recorded.instance_id.clone(),
-            client_id: recorded.client_id.clone(),
-            client_host: recorded.client_host.clone(),
+        let mut member = ClassicGroupMember {
+            id: to_record.member_id.clone(),
+            instance_id: to_record.instance_id.clone(),
+            client_id: to_record.client_id.clone(),
+            client_host: to_record.client_host.clone(),
             session_timeout: Duration::ZERO,
             rebalance_timeout: Duration::ZERO,
-            protocols: vec![Protocol { name, metadata: recorded.subscription.clone() }],
-            assignment: recorded.assignment.clone(),
-            joining: None,
-            syncing: None,
+            protocols: vec![Protocol { name, metadata: to_record.subscription.clone() }],
+            assignment: to_record.assignment.clone(),
+            awaiting_join: None,
+            awaiting_sync: None,
             is_new: false,
             has_synced: true,
             session_end: now,
         };
-        let session_timeout = recorded.session_timeout_ms;
-        member.set_timeouts(millis(session_timeout), millis(recorded.rebalance_timeout_ms.unwrap_or(session_timeout)));
+        let session_timeout = to_record.session_timeout_ms;
+        member.set_timeouts(millis(session_timeout), millis(to_record.rebalance_timeout_ms.unwrap_or(session_timeout)));
         member.restart_session(now);
         member
     }
@@ -110,7 +110,7 @@ impl Member {
     /// Returns the deadline of the member's session. `None` while an established member is waiting for a response,
     /// since its silence is then expected.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let is_waiting = self.joining.is_some() || self.syncing.is_some();
+        let is_waiting = self.awaiting_join.is_some() || self.awaiting_sync.is_some();
         (self.is_new || !is_waiting).then_some(self.session_end)
     }
 
@@ -124,7 +124,7 @@ impl Member {
     /// Returns the bytes of client-supplied data held for the member: its ids, its assignor metadata and its
     /// assignment.
     #[cfg(feature = "server")]
-    pub(super) fn said_len(&self) -> usize {
+    pub(super) fn data_len(&self) -> usize {
         let offers = self.protocols.iter().map(|offer| size_of::<Protocol>() + offer.name.len() + offer.metadata.len());
         offers.chain(self.instance_id.as_ref().map(String::len)).sum::<usize>()
             + self.client_id.len()
@@ -132,7 +132,7 @@ impl Member {
     }
 
     /// Converts the member to its entry in the group metadata record.
-    pub(super) fn recorded(&self, protocol: Option<&str>) -> MemberMetadata {
+    pub(super) fn to_record(&self, protocol: Option<&str>) -> MemberMetadata {
         MemberMetadata {
             member_id: self.id.clone(),
             instance_id: self.instance_id.clone(),

@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
 
-use super::member::Member;
-use crate::group::event::{CallId, JoinGroup, Protocol, Refusal};
+use super::member::ClassicGroupMember;
+use crate::group::event::{GroupError, JoinGroup, Protocol, RequestId};
 use crate::group::record::MemberMetadata;
 
 /// The members of a classic group by id, with running counts so that a join need not scan all members.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Members {
+pub(super) struct ClassicGroupMembers {
     /// A sorted map, so that the same events always produce the same result.
-    by_id: BTreeMap<String, Member>,
+    by_id: BTreeMap<String, ClassicGroupMember>,
     /// The member id of each static member, by instance id.
     static_ids: HashMap<String, String>,
-    offers: Offers,
+    supported: SupportedProtocols,
     /// The number of members that are waiting for a `JoinGroup` response.
-    joining: usize,
+    awaiting_join_count: usize,
 }
 
-impl Members {
+impl ClassicGroupMembers {
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
@@ -30,25 +30,25 @@ impl Members {
 
     /// Returns the total size of the members' subscriptions, in bytes.
     pub(super) fn subscriptions_len(&self) -> usize {
-        self.offers.subscriptions_len
+        self.supported.subscriptions_len
     }
 
     /// Returns the number of members that are waiting for a `JoinGroup` response.
-    pub(super) fn joining(&self) -> usize {
-        self.joining
+    pub(super) fn awaiting_join_count(&self) -> usize {
+        self.awaiting_join_count
     }
 
-    pub(super) fn get(&self, id: &str) -> Option<&Member> {
+    pub(super) fn get(&self, id: &str) -> Option<&ClassicGroupMember> {
         self.by_id.get(id)
     }
 
     /// Returns the members in order of member id.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ClassicGroupMember> {
         self.by_id.values()
     }
 
     /// Returns the members for modification, with the restrictions of [`get_mut`](Self::get_mut).
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Member> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ClassicGroupMember> {
         self.by_id.values_mut()
     }
 
@@ -59,41 +59,41 @@ impl Members {
 
     /// Returns a member for modification. The caller must not change its ids, assignors or waiting join, which this set
     /// indexes and counts.
-    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Member> {
+    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut ClassicGroupMember> {
         self.by_id.get_mut(id)
     }
 
     /// Checks that the member exists and, if it gives an instance id, is not fenced. Follows Kafka's
     /// `ClassicGroup.validateMember`.
-    pub(super) fn check(&self, id: &str, instance_id: Option<&str>) -> Result<(), Refusal> {
+    pub(super) fn check(&self, id: &str, instance_id: Option<&str>) -> Result<(), GroupError> {
         match instance_id.map(|instance_id| self.static_id(instance_id)) {
-            Some(Some(holder)) if holder != id => Err(Refusal::FencedInstanceId),
-            Some(None) => Err(Refusal::UnknownMemberId),
+            Some(Some(holder)) if holder != id => Err(GroupError::FencedInstanceId),
+            Some(None) => Err(GroupError::UnknownMemberId),
             _ if self.by_id.contains_key(id) => Ok(()),
-            _ => Err(Refusal::UnknownMemberId),
+            _ => Err(GroupError::UnknownMemberId),
         }
     }
 
     /// Adds a member, replacing any member with the same id.
-    pub(super) fn insert(&mut self, member: Member) {
+    pub(super) fn insert(&mut self, member: ClassicGroupMember) {
         self.remove(&member.id);
         if let Some(instance_id) = &member.instance_id {
             self.static_ids.insert(instance_id.clone(), member.id.clone());
         }
-        self.joining += usize::from(member.joining.is_some());
-        self.offers.add(&member.protocols);
+        self.awaiting_join_count += usize::from(member.awaiting_join.is_some());
+        self.supported.add(&member.protocols);
         self.by_id.insert(member.id.clone(), member);
     }
 
-    pub(super) fn remove(&mut self, id: &str) -> Option<Member> {
+    pub(super) fn remove(&mut self, id: &str) -> Option<ClassicGroupMember> {
         let member = self.by_id.remove(id)?;
         if let Some(instance_id) = &member.instance_id
             && self.static_id(instance_id) == Some(id)
         {
             self.static_ids.remove(instance_id);
         }
-        self.joining -= usize::from(member.joining.is_some());
-        self.offers.remove(&member.protocols);
+        self.awaiting_join_count -= usize::from(member.awaiting_join.is_some());
+        self.supported.remove(&member.protocols);
         Some(member)
     }
 
@@ -101,8 +101,8 @@ impl Members {
     pub(super) fn update(&mut self, id: &str, request: JoinGroup) {
         let Some(member) = self.by_id.get_mut(id) else { return };
         member.set_timeouts(request.session_timeout, request.rebalance_timeout);
-        self.offers.remove(&member.protocols);
-        self.offers.add(&request.protocols);
+        self.supported.remove(&member.protocols);
+        self.supported.add(&request.protocols);
         member.protocols = request.protocols;
     }
 
@@ -110,31 +110,31 @@ impl Members {
     pub(super) fn apply(&mut self, recorded: &MemberMetadata, protocol: Option<&str>, now: Instant) {
         match self.by_id.get_mut(&recorded.member_id) {
             Some(member) => member.assignment.clone_from(&recorded.assignment),
-            None => self.insert(Member::restored(recorded, protocol, now)),
+            None => self.insert(ClassicGroupMember::from_record(recorded, protocol, now)),
         }
     }
 
     /// Stores a member's waiting `JoinGroup` request. Returns the request that it supersedes, if any.
-    pub(super) fn park_join(&mut self, id: &str, call: CallId) -> Option<CallId> {
-        let before = self.by_id.get_mut(id)?.joining.replace(call);
-        self.joining += usize::from(before.is_none());
+    pub(super) fn park_join(&mut self, id: &str, request_id: RequestId) -> Option<RequestId> {
+        let before = self.by_id.get_mut(id)?.awaiting_join.replace(request_id);
+        self.awaiting_join_count += usize::from(before.is_none());
         before
     }
 
     /// Removes and returns all waiting `JoinGroup` requests, each with its member id.
-    pub(super) fn take_joins(&mut self) -> Vec<(String, CallId)> {
-        self.joining = 0;
-        let joins = self.by_id.values_mut().filter_map(|member| Some((member.joining.take()?, &member.id)));
-        joins.map(|(call, id)| (id.clone(), call)).collect()
+    pub(super) fn take_joins(&mut self) -> Vec<(String, RequestId)> {
+        self.awaiting_join_count = 0;
+        let joins = self.by_id.values_mut().filter_map(|member| Some((member.awaiting_join.take()?, &member.id)));
+        joins.map(|(request_id, id)| (id.clone(), request_id)).collect()
     }
 
     /// Returns whether all members support at least one assignor among `protocols`.
-    pub(super) fn have_in_common(&self, protocols: &[Protocol]) -> bool {
-        protocols.iter().any(|protocol| self.is_common(&protocol.name))
+    pub(super) fn all_support_any(&self, protocols: &[Protocol]) -> bool {
+        protocols.iter().any(|protocol| self.all_support(&protocol.name))
     }
 
-    fn is_common(&self, protocol: &str) -> bool {
-        self.offers.count(protocol) == self.by_id.len()
+    fn all_support(&self, protocol: &str) -> bool {
+        self.supported.count(protocol) == self.by_id.len()
     }
 
     /// Chooses the assignor for the next generation. Each member votes for its most preferred assignor that all members
@@ -142,7 +142,7 @@ impl Members {
     pub(super) fn choose_protocol(&self, leader: &str) -> Option<String> {
         let mut votes: HashMap<&str, usize> = HashMap::new();
         for member in self.by_id.values() {
-            let vote = member.protocols.iter().find(|protocol| self.is_common(&protocol.name));
+            let vote = member.protocols.iter().find(|protocol| self.all_support(&protocol.name));
             *votes.entry(&vote?.name).or_default() += 1;
         }
         let offered = self.by_id.get(leader)?.protocols.iter().map(|protocol| protocol.name.as_str());
@@ -160,13 +160,13 @@ pub(super) fn subscription_len(protocols: &[Protocol]) -> usize {
 
 /// Running totals over the assignors that the members support.
 #[derive(Clone, Debug, Default)]
-struct Offers {
+struct SupportedProtocols {
     /// The number of members that support each assignor, by name.
     counts: HashMap<String, usize>,
     subscriptions_len: usize,
 }
 
-impl Offers {
+impl SupportedProtocols {
     fn count(&self, name: &str) -> usize {
         self.counts.get(name).copied().unwrap_or(0)
     }

@@ -29,7 +29,7 @@ mod replacement;
 mod sync;
 mod timers;
 
-pub(in crate::group) use effects::Effects;
+pub(in crate::group) use effects::GroupEffects;
 pub(in crate::group) use group::{ClassicConfig, ClassicGroup};
 pub(in crate::group) use phase::ClassicState;
 

@@ -32,13 +32,13 @@ impl fmt::Display for ClassicState {
 
 /// The state of a classic group, together with that state's timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ClassicPhase {
     Empty,
     PreparingRebalance {
         /// The time at which the rebalance continues without the members that have not joined.
         join_deadline: Instant,
         /// `Some` during the initial rebalance delay of a group that was empty.
-        initial_wait: Option<InitialWait>,
+        initial_delay: Option<InitialRebalanceDelay>,
     },
     CompletingRebalance {
         /// The time at which members that have not sent `SyncGroup` are removed.
@@ -53,31 +53,31 @@ pub(super) enum Phase {
 
 /// The initial rebalance delay of a new group, which is extended while new members keep joining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct InitialWait {
+pub(super) struct InitialRebalanceDelay {
     /// The latest time to which the delay can be extended.
     pub(super) limit: Instant,
     /// Whether a member has joined since the delay was last extended.
     pub(super) has_grown: bool,
 }
 
-impl Phase {
+impl ClassicPhase {
     pub(super) fn state(&self) -> ClassicState {
         match self {
-            Phase::Empty => ClassicState::Empty,
-            Phase::PreparingRebalance { .. } => ClassicState::PreparingRebalance,
-            Phase::CompletingRebalance { .. } => ClassicState::CompletingRebalance,
-            Phase::Stable { .. } => ClassicState::Stable,
-            Phase::Dead => ClassicState::Dead,
+            ClassicPhase::Empty => ClassicState::Empty,
+            ClassicPhase::PreparingRebalance { .. } => ClassicState::PreparingRebalance,
+            ClassicPhase::CompletingRebalance { .. } => ClassicState::CompletingRebalance,
+            ClassicPhase::Stable { .. } => ClassicState::Stable,
+            ClassicPhase::Dead => ClassicState::Dead,
         }
     }
 
     /// Returns the deadline of this state's timer, if it has one.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match *self {
-            Phase::Empty | Phase::Dead => None,
-            Phase::PreparingRebalance { join_deadline, .. } => Some(join_deadline),
-            Phase::CompletingRebalance { sync_deadline } => Some(sync_deadline),
-            Phase::Stable { sync_deadline } => sync_deadline,
+            ClassicPhase::Empty | ClassicPhase::Dead => None,
+            ClassicPhase::PreparingRebalance { join_deadline, .. } => Some(join_deadline),
+            ClassicPhase::CompletingRebalance { sync_deadline } => Some(sync_deadline),
+            ClassicPhase::Stable { sync_deadline } => sync_deadline,
         }
     }
 }

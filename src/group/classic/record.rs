@@ -1,9 +1,9 @@
 //! Conversion between a classic group and its group metadata record.
 
-use super::effects::Effects;
+use super::effects::GroupEffects;
 use super::group::{ClassicConfig, ClassicGroup};
-use super::phase::{ClassicState, Phase};
-use crate::group::event::{Now, Refusal};
+use super::phase::{ClassicPhase, ClassicState};
+use crate::group::event::{EventTime, GroupError};
 use crate::group::record::{GroupMetadata, MemberMetadata};
 use crate::sync::Arc;
 
@@ -17,7 +17,7 @@ impl ClassicGroup {
     pub(in crate::group) fn restore(
         config: &Arc<ClassicConfig>,
         metadata: &GroupMetadata,
-        now: Now,
+        now: EventTime,
         is_gone: impl Fn(&MemberMetadata) -> bool,
     ) -> Self {
         let mut group = ClassicGroup::new(config);
@@ -29,33 +29,33 @@ impl ClassicGroup {
         }
         if config.size_max < group.members.len() {
             // `group.max.size` was lowered. The members that rejoin first can stay.
-            group.prepare(now, &mut Effects::default());
+            group.prepare_rebalance(now, &mut GroupEffects::default());
         }
         group.rearm();
         group
     }
 
-    /// Handles the outcome of appending [`Effects::record`]. Must be called before the group gets any other event.
-    pub(in crate::group) fn written(
+    /// Handles the outcome of appending [`GroupEffects::record`]. Must be called before the group gets any other event.
+    pub(in crate::group) fn on_record_written(
         &mut self,
         record: &GroupMetadata,
-        outcome: Result<(), Refusal>,
-        now: Now,
-    ) -> Effects {
-        let mut effects = Effects::default();
+        outcome: Result<(), GroupError>,
+        now: EventTime,
+    ) -> GroupEffects {
+        let mut effects = GroupEffects::default();
         match (self.state(), outcome) {
             // The group became empty, and no request is waiting. If the append failed, a restart restores members whose
             // sessions then expire.
             (ClassicState::PreparingRebalance, _) => self.apply(record, now),
             (ClassicState::CompletingRebalance, Ok(())) => {
                 self.apply(record, now);
-                self.answer_syncs(now, &mut effects, |member| Ok(member.assignment.clone()));
+                self.complete_syncs(now, &mut effects, |member| Ok(member.assignment.clone()));
             }
-            (ClassicState::CompletingRebalance, Err(refusal)) => {
-                self.answer_syncs(now, &mut effects, |_| Err(refusal.clone()));
+            (ClassicState::CompletingRebalance, Err(error)) => {
+                self.complete_syncs(now, &mut effects, |_| Err(error.clone()));
                 self.rebalance(now, &mut effects);
             }
-            (ClassicState::Stable, outcome) => self.end_replacement(record, outcome, now, &mut effects),
+            (ClassicState::Stable, outcome) => self.complete_replacement(record, outcome, now, &mut effects),
             (ClassicState::Empty | ClassicState::Dead, _) => {}
         }
         self.rearm();
@@ -63,17 +63,17 @@ impl ClassicGroup {
     }
 
     /// Applies a group metadata record. Existing members keep the state that the record does not contain.
-    pub(super) fn apply(&mut self, metadata: &GroupMetadata, now: Now) {
+    pub(super) fn apply(&mut self, metadata: &GroupMetadata, now: EventTime) {
         self.protocol_type.clone_from(&metadata.protocol_type);
         self.generation = metadata.generation;
         self.protocol.clone_from(&metadata.protocol);
         self.leader.clone_from(&metadata.leader);
-        self.since = metadata.state_timestamp;
+        self.state_timestamp = metadata.state_timestamp;
         for member in &metadata.members {
             self.members.apply(member, metadata.protocol.as_deref(), now.instant);
         }
         let sync_deadline = self.phase.deadline();
-        self.phase = if self.members.is_empty() { Phase::Empty } else { Phase::Stable { sync_deadline } };
+        self.phase = if self.members.is_empty() { ClassicPhase::Empty } else { ClassicPhase::Stable { sync_deadline } };
     }
 
     /// Builds the group metadata record. During a rebalance, parts of it describe the previous generation.
@@ -84,13 +84,13 @@ impl ClassicGroup {
             generation: self.generation,
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
-            state_timestamp: self.since,
-            members: self.members.iter().map(|member| member.recorded(protocol)).collect(),
+            state_timestamp: self.state_timestamp,
+            members: self.members.iter().map(|member| member.to_record(protocol)).collect(),
         }
     }
 
     /// Builds the record that marks the group as empty after its last member has left.
-    pub(super) fn emptied(&self, now: Now) -> GroupMetadata {
+    pub(super) fn empty_group_record(&self, now: EventTime) -> GroupMetadata {
         GroupMetadata {
             protocol_type: self.protocol_type.clone(),
             generation: self.next_generation(),

@@ -1,23 +1,23 @@
 //! The replacement of a static member that rejoins without its member id. It gets a new id and keeps its assignment.
 
-use super::effects::Effects;
+use super::effects::GroupEffects;
 use super::group::ClassicGroup;
-use super::member::Member;
+use super::member::ClassicGroupMember;
 use super::phase::ClassicState;
-use crate::group::event::{CallId, JoinGroup, Now, Refusal};
+use crate::group::event::{EventTime, GroupError, JoinGroup, RequestId};
 use crate::group::protocol::Subscription;
 use crate::group::record::GroupMetadata;
 use crate::sync::Arc;
 
 /// A static member that rejoined a stable group, while its new member id is being written to the log.
 #[derive(Clone, Debug)]
-pub(super) struct Replacement {
+pub(super) struct StaticReplacement {
     /// The member's waiting `JoinGroup` request.
-    call: CallId,
+    request_id: RequestId,
     id: String,
-    understands_skipping: bool,
+    supports_skip_assignment: bool,
     /// The member under its old id. It is restored if the new id cannot be written.
-    predecessor: Member,
+    predecessor: ClassicGroupMember,
     /// The leader's id before the replacement.
     leader: Option<String>,
 }
@@ -28,55 +28,63 @@ impl ClassicGroup {
     ///
     /// Follows Kafka's `GroupMetadataManager.updateStaticMemberThenRebalanceOrCompleteJoin`. Kafka also skips the
     /// rebalance if the topics have changed, which can leave the new topics unread.
-    pub(super) fn replace(&mut self, call: CallId, old_id: &str, request: JoinGroup, now: Now, effects: &mut Effects) {
+    pub(super) fn replace_static_member(
+        &mut self,
+        request_id: RequestId,
+        old_id: &str,
+        request: JoinGroup,
+        now: EventTime,
+        effects: &mut GroupEffects,
+    ) {
         let Some(mut predecessor) = self.members.remove(old_id) else { return };
         fence(&mut predecessor, effects);
-        let (id, leader) = (request.fresh_id.clone(), self.leader.clone());
+        let (id, leader) = (request.new_member_id.clone(), self.leader.clone());
         if leader.as_deref() == Some(old_id) {
             self.leader = Some(id.clone());
         }
-        let understands_skipping = request.understands_skipping;
-        let member = Member::succeeding(&predecessor, request, now.instant);
+        let supports_skip_assignment = request.supports_skip_assignment;
+        let member = ClassicGroupMember::replacing(&predecessor, request, now.instant);
         self.arm(member.session_end);
         let has_same_topics = self.topics(&member) == self.topics(&predecessor);
         self.members.insert(member);
-        if self.state() == ClassicState::Stable && has_same_topics && self.would_choose_the_same() {
+        if self.state() == ClassicState::Stable && has_same_topics && self.would_keep_protocol() {
             effects.record = Some(self.metadata());
-            self.replacement = Some(Replacement { call, id, understands_skipping, predecessor, leader });
+            self.replacement =
+                Some(StaticReplacement { request_id, id, supports_skip_assignment, predecessor, leader });
         } else {
-            self.members.park_join(&id, call);
+            self.members.park_join(&id, request_id);
             self.rebalance(now, effects);
         }
     }
 
     /// Returns the topics that a member subscribes to, or `None` if its metadata is not a consumer subscription.
-    fn topics(&self, member: &Member) -> Option<Vec<Arc<str>>> {
+    fn topics(&self, member: &ClassicGroupMember) -> Option<Vec<Arc<str>>> {
         Some(Subscription::decode(member.metadata(self.protocol.as_deref())).ok()?.topics)
     }
 
-    fn would_choose_the_same(&self) -> bool {
+    fn would_keep_protocol(&self) -> bool {
         let chosen = self.leader.as_ref().and_then(|leader| self.members.choose_protocol(leader));
         chosen == self.protocol
     }
 
     /// Completes the replacement once its record is written, or rolls it back if the write failed.
-    pub(super) fn end_replacement(
+    pub(super) fn complete_replacement(
         &mut self,
         record: &GroupMetadata,
-        outcome: Result<(), Refusal>,
-        now: Now,
-        effects: &mut Effects,
+        outcome: Result<(), GroupError>,
+        now: EventTime,
+        effects: &mut GroupEffects,
     ) {
         let Some(replacement) = self.replacement.take() else { return };
-        if let Err(refusal) = outcome {
+        if let Err(error) = outcome {
             self.members.remove(&replacement.id);
             self.members.insert(replacement.predecessor);
             self.leader = replacement.leader;
-            return effects.joined(replacement.call, Err(refusal));
+            return effects.respond_to_join(replacement.request_id, Err(error));
         }
         self.apply(record, now);
-        let mut joined = self.joined(replacement.id);
-        if replacement.understands_skipping {
+        let mut joined = self.join_response(replacement.id);
+        if replacement.supports_skip_assignment {
             joined.skip_assignment = joined.leader == joined.member_id;
         } else {
             // The client predates KIP-814. Report the previous leader id, so that it does not act as the leader and
@@ -84,17 +92,17 @@ impl ClassicGroup {
             joined.leader = replacement.leader.unwrap_or_default();
             joined.members.clear();
         }
-        effects.joined(replacement.call, Ok(joined));
+        effects.respond_to_join(replacement.request_id, Ok(joined));
     }
 }
 
 /// Fails the waiting requests of a member whose instance id was taken over.
-fn fence(member: &mut Member, effects: &mut Effects) {
-    if let Some(call) = member.joining.take() {
-        effects.joined(call, Err(Refusal::FencedInstanceId));
+fn fence(member: &mut ClassicGroupMember, effects: &mut GroupEffects) {
+    if let Some(request_id) = member.awaiting_join.take() {
+        effects.respond_to_join(request_id, Err(GroupError::FencedInstanceId));
     }
-    if let Some(call) = member.syncing.take() {
-        effects.synced(call, Err(Refusal::FencedInstanceId));
+    if let Some(request_id) = member.awaiting_sync.take() {
+        effects.respond_to_sync(request_id, Err(GroupError::FencedInstanceId));
     }
     effects.notified.push(member.id.clone());
 }

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use super::effects::Effects;
+use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::phase::ClassicState;
-use crate::group::event::{CallId, Now, Refusal, SyncGroup};
+use crate::group::event::{EventTime, GroupError, RequestId, SyncGroup};
 use crate::group::record::GroupMetadata;
 
 impl ClassicGroup {
@@ -13,45 +13,51 @@ impl ClassicGroup {
     /// recorded.
     ///
     /// Follows Kafka's `GroupMetadataManager.classicGroupSync`.
-    pub(in crate::group) fn sync(&mut self, call: CallId, request: SyncGroup, now: Now) -> Effects {
-        let mut effects = Effects::default();
-        if let Err(refusal) = self.try_sync(call, request, now, &mut effects) {
-            effects.synced(call, Err(refusal));
+    pub(in crate::group) fn sync(&mut self, request_id: RequestId, request: SyncGroup, now: EventTime) -> GroupEffects {
+        let mut effects = GroupEffects::default();
+        if let Err(error) = self.try_sync(request_id, request, now, &mut effects) {
+            effects.respond_to_sync(request_id, Err(error));
         }
         effects
     }
 
-    fn try_sync(&mut self, call: CallId, request: SyncGroup, now: Now, effects: &mut Effects) -> Result<(), Refusal> {
+    fn try_sync(
+        &mut self,
+        request_id: RequestId,
+        request: SyncGroup,
+        now: EventTime,
+        effects: &mut GroupEffects,
+    ) -> Result<(), GroupError> {
         let state = self.state();
         let is_consistent = request.protocol_type.is_none_or(|protocol_type| protocol_type == self.protocol_type)
             && (request.protocol.is_none() || request.protocol == self.protocol);
-        let member = self.present_member(&request.member)?;
+        let member = self.validate_member(&request.member)?;
         if !is_consistent {
-            return Err(Refusal::InconsistentGroupProtocol);
+            return Err(GroupError::InconsistentGroupProtocol);
         }
         if state == ClassicState::PreparingRebalance {
-            return Err(Refusal::RebalanceInProgress);
+            return Err(GroupError::RebalanceInProgress);
         }
         member.has_synced = true;
         if state == ClassicState::Stable {
-            effects.synced(call, Ok(member.assignment.clone()));
+            effects.respond_to_sync(request_id, Ok(member.assignment.clone()));
             let session_end = member.restart_session(now.instant);
             self.arm(session_end);
             return Ok(());
         }
-        if let Some(before) = member.syncing.replace(call) {
+        if let Some(superseded) = member.awaiting_sync.replace(request_id) {
             // The new request supersedes the member's earlier one.
-            effects.synced(before, Err(Refusal::RebalanceInProgress));
+            effects.respond_to_sync(superseded, Err(GroupError::RebalanceInProgress));
         }
         if self.leader.as_ref() == Some(&request.member.member_id) {
-            effects.record = Some(self.assigned(request.assignments, now));
+            effects.record = Some(self.assignment_record(request.assignments, now));
         }
         Ok(())
     }
 
     /// Builds the group metadata record with the leader's assignment. Members that the leader omitted get an empty
     /// assignment.
-    fn assigned(&self, assignments: Vec<(String, Vec<u8>)>, now: Now) -> GroupMetadata {
+    fn assignment_record(&self, assignments: Vec<(String, Vec<u8>)>, now: EventTime) -> GroupMetadata {
         let mut assignments: HashMap<_, _> = assignments.into_iter().collect();
         let mut metadata = self.metadata();
         metadata.state_timestamp = Some(now.timestamp);

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::effects::Effects;
+use super::effects::GroupEffects;
 use super::group::ClassicGroup;
-use super::member::Member;
-use super::phase::{InitialWait, Phase};
-use crate::group::event::Now;
+use super::member::ClassicGroupMember;
+use super::phase::{ClassicPhase, InitialRebalanceDelay};
+use crate::group::event::EventTime;
 
 impl ClassicGroup {
     /// Runs the timers that are due: removes members whose sessions have expired, and ends a join or sync phase that
@@ -14,20 +14,20 @@ impl ClassicGroup {
     ///
     /// While the process is suspended, no member can send heartbeats. After such a pause, the caller must deliver the
     /// overdue heartbeats before it calls this.
-    pub(in crate::group) fn expire(&mut self, now: Now) -> Effects {
-        let mut effects = Effects::default();
+    pub(in crate::group) fn expire(&mut self, now: EventTime) -> GroupEffects {
+        let mut effects = GroupEffects::default();
         if self.next_deadline.is_none_or(|deadline| now.instant < deadline) {
             return effects;
         }
         let (phase, size) = (self.phase, self.members.len());
         let is_due = phase.deadline().is_some_and(|deadline| deadline <= now.instant);
-        self.pending.retain(|_, deadline| now.instant < *deadline);
-        for id in self.overdue(is_due, now.instant) {
+        self.pending_members.retain(|_, deadline| now.instant < *deadline);
+        for id in self.expired_members(is_due, now.instant) {
             self.remove(&id, &mut effects);
         }
-        self.get_on(size, now, &mut effects);
+        self.rebalance_after_removal(size, now, &mut effects);
         if is_due && self.phase == phase && effects.record.is_none() {
-            self.end_wait(now, &mut effects);
+            self.on_phase_timeout(now, &mut effects);
         }
         self.rearm();
         effects
@@ -41,33 +41,35 @@ impl ClassicGroup {
     /// Returns the ids of the members to remove. `is_due` means that the current phase has timed out. Then members that
     /// have not synced are included, and members that are waiting in a join are excluded, because they are about to get
     /// their response.
-    fn overdue(&self, is_due: bool, now: Instant) -> Vec<String> {
-        let overdue = self.members.iter().filter(|member| {
-            let is_silent = member.deadline().is_some_and(|deadline| deadline <= now);
+    fn expired_members(&self, is_due: bool, now: Instant) -> Vec<String> {
+        let expired_members = self.members.iter().filter(|member| {
+            let is_session_expired = member.deadline().is_some_and(|deadline| deadline <= now);
             match self.phase {
-                Phase::PreparingRebalance { .. } => is_silent && !(is_due && member.joining.is_some()),
-                _ => is_silent || is_due && !member.has_synced,
+                ClassicPhase::PreparingRebalance { .. } => {
+                    is_session_expired && !(is_due && member.awaiting_join.is_some())
+                }
+                _ => is_session_expired || is_due && !member.has_synced,
             }
         });
-        overdue.map(|member| member.id.clone()).collect()
+        expired_members.map(|member| member.id.clone()).collect()
     }
 
     /// Handles the timeout of the current phase. The initial rebalance delay is extended instead if members are still
     /// joining. Follows Kafka's `GroupMetadataManager.tryCompleteInitialRebalanceElseSchedule`.
-    fn end_wait(&mut self, now: Now, effects: &mut Effects) {
+    fn on_phase_timeout(&mut self, now: EventTime, effects: &mut GroupEffects) {
         match &mut self.phase {
-            Phase::PreparingRebalance {
+            ClassicPhase::PreparingRebalance {
                 join_deadline,
-                initial_wait: Some(InitialWait { limit, has_grown: has_grown @ true }),
+                initial_delay: Some(InitialRebalanceDelay { limit, has_grown: has_grown @ true }),
             } if now.instant < *limit => {
                 *has_grown = false;
-                *join_deadline = after(now.instant, self.config.initial_rebalance_delay).min(*limit);
+                *join_deadline = deadline_after(now.instant, self.config.initial_rebalance_delay).min(*limit);
             }
-            Phase::PreparingRebalance { .. } => self.complete_join(now, effects),
-            Phase::Stable { sync_deadline } => *sync_deadline = None,
+            ClassicPhase::PreparingRebalance { .. } => self.complete_join(now, effects),
+            ClassicPhase::Stable { sync_deadline } => *sync_deadline = None,
             // In `CompletingRebalance`, the caller has already removed the members that did not sync, including the
             // leader.
-            Phase::CompletingRebalance { .. } | Phase::Empty | Phase::Dead => {}
+            ClassicPhase::CompletingRebalance { .. } | ClassicPhase::Empty | ClassicPhase::Dead => {}
         }
     }
 
@@ -83,12 +85,12 @@ impl ClassicGroup {
 
     /// Returns the exact earliest deadline of all timers.
     pub(super) fn first_deadline(&self) -> Option<Instant> {
-        let sessions = self.members.iter().filter_map(Member::deadline);
-        sessions.chain(self.pending.values().copied()).chain(self.phase.deadline()).min()
+        let sessions = self.members.iter().filter_map(ClassicGroupMember::deadline);
+        sessions.chain(self.pending_members.values().copied()).chain(self.phase.deadline()).min()
     }
 }
 
 /// Returns `now + wait`, with `wait` capped at `i32::MAX` milliseconds (24 days) as in Kafka's configuration.
-pub(super) fn after(now: Instant, wait: Duration) -> Instant {
+pub(super) fn deadline_after(now: Instant, wait: Duration) -> Instant {
     now + wait.min(Duration::from_millis(i32::MAX as u64))
 }

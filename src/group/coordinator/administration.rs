@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use uuid::Uuid;
 
-use super::Coordinator;
+use super::GroupCoordinator;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::classic::ClassicGroup;
 use crate::group::description::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
-use crate::group::event::{LeavingMember, Refusal};
-use crate::group::group::{Group, Kind, offset_record};
+use crate::group::event::{GroupError, LeavingMember};
+use crate::group::group::{Group, GroupKind, offset_record};
 use crate::group::member::PROTOCOL_TYPE;
 use crate::group::modern::{ConsumerMemberDescription, ModernGroup};
 use crate::group::protocol::Assignment;
@@ -20,7 +20,7 @@ use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::TopicPartition;
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Returns all groups, sorted by name.
     pub(crate) fn list(&self) -> Vec<GroupListing> {
         let state = self.state();
@@ -31,23 +31,30 @@ impl Coordinator {
     /// Describes one group, with its members and offsets.
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
         self.log.existing_partition(name)?;
-        self.note_deletions();
+        self.report_unread_deletions();
         let names = LazyCell::new(|| self.topic_names());
-        let mut description = describe(name, self.state().machine.group(name).ok_or_else(|| unknown(name))?, &names);
-        description.offsets.iter_mut().for_each(|offset| compare(offset, self.topics.partition(&offset.partition)));
+        let mut description =
+            describe(name, self.state().machine.group(name).ok_or_else(|| group_not_found(name))?, &names);
+        description
+            .offsets
+            .iter_mut()
+            .for_each(|offset| fill_log_offsets(offset, self.topics.partition(&offset.partition)));
         Ok(description)
     }
 
     /// Describes all groups except share groups. The lock is taken separately for each group, so that describing
     /// thousands of groups does not block members.
     pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
-        self.note_deletions();
+        self.report_unread_deletions();
         let names = LazyCell::new(|| self.topic_names());
         let mut groups = self.list();
         groups.retain(|group| group.protocol_type != SHARE_PROTOCOL_TYPE);
         let described = groups.into_iter().filter_map(|GroupListing { group: name, .. }| {
             let mut group = describe(&name, self.state().machine.group(&name)?, &names);
-            group.offsets.iter_mut().for_each(|offset| compare(offset, self.topics.partition(&offset.partition)));
+            group
+                .offsets
+                .iter_mut()
+                .for_each(|offset| fill_log_offsets(offset, self.topics.partition(&offset.partition)));
             Some(group)
         });
         described.collect()
@@ -59,19 +66,20 @@ impl Coordinator {
 
     /// Commits offsets on behalf of a group that has no members. Durable on return.
     pub(crate) fn alter_offsets(&self, name: &str, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
-        let offsets: Vec<_> = offsets.iter().map(|(name, at)| (name.clone(), at.clone().found_anywhere())).collect();
+        let offsets: Vec<_> =
+            offsets.iter().map(|(name, offset)| (name.clone(), offset.clone().without_origin())).collect();
         match self.commit(name, None, &offsets, &[], true, false) {
-            Ok(recorded) => recorded.wait(),
-            Err(Refusal::Unwritten(error)) => Err(error),
+            Ok(pending_write) => pending_write.wait(),
+            Err(GroupError::Unwritten(error)) => Err(error),
             Err(_) => Err(Error::new(ErrorKind::NonEmptyGroup { group: name.to_owned() })),
         }
     }
 
     /// Deletes a group's committed offsets for `partitions`. Durable on return.
     pub(crate) fn delete_offsets(&self, name: &str, partitions: &[TopicPartition]) -> Result<()> {
-        self.log.existing_partition(name)?.ok_or_else(|| unknown(name))?; // do not create the partition just for this
-        let recorded = self.write(name, true, |machine, _| {
-            let group = machine.group(name).ok_or_else(|| unknown(name))?;
+        self.log.existing_partition(name)?.ok_or_else(|| group_not_found(name))?; // do not create the partition just for this
+        let pending_write = self.write(name, true, |machine, _| {
+            let group = machine.group(name).ok_or_else(|| group_not_found(name))?;
             let in_use = group.topics_in_use();
             let is_used = |topic: &str| in_use.as_ref().is_none_or(|topics| topics.contains(topic));
             if let Some(partition) = partitions.iter().find(|partition| is_used(partition.topic())) {
@@ -81,7 +89,7 @@ impl Coordinator {
             let partitions: BTreeSet<_> = partitions.iter().collect();
             Ok(partitions.into_iter().map(|partition| offset_record(name, partition, None)).collect())
         })?;
-        recorded.wait()
+        pending_write.wait()
     }
 
     /// Removes the static members with these instance ids, or all members if `instance_ids` is `None`.
@@ -99,9 +107,9 @@ impl Coordinator {
                 group.members.into_iter().map(leaving).collect()
             }
         };
-        for refusal in self.remove(name, &leaving).into_iter().filter_map(|outcome| outcome.err()) {
-            match refusal {
-                Refusal::Unwritten(error) => return Err(error),
+        for error in self.leave_members(name, &leaving).into_iter().filter_map(|outcome| outcome.err()) {
+            match error {
+                GroupError::Unwritten(error) => return Err(error),
                 _ if instance_ids.is_none() => {} // the member has already left, which is the goal
                 _ => return Err(Error::new(ErrorKind::UnknownMemberId { group: name.to_owned() })),
             }
@@ -113,16 +121,16 @@ impl Coordinator {
 /// The protocol type of share groups.
 pub(crate) const SHARE_PROTOCOL_TYPE: &str = "share";
 
-pub(in crate::group) fn unknown(group: &str) -> Error {
+pub(in crate::group) fn group_not_found(group: &str) -> Error {
     Error::new(ErrorKind::GroupIdNotFound { group: group.to_owned() })
 }
 
 pub(in crate::group) fn listing(name: &str, group: &Group) -> GroupListing {
     let (protocol_type, state) = match &group.kind {
-        Kind::Simple => ("", GroupState::Empty),
-        Kind::Classic(group) => (group.protocol_type(), group.state().into()),
-        Kind::Modern(group) => (PROTOCOL_TYPE, group.state().into()),
-        Kind::Share(_) => (SHARE_PROTOCOL_TYPE, GroupState::Empty), // the share module tracks the members and the real state
+        GroupKind::Simple => ("", GroupState::Empty),
+        GroupKind::Classic(group) => (group.protocol_type(), group.state().into()),
+        GroupKind::Modern(group) => (PROTOCOL_TYPE, group.state().into()),
+        GroupKind::Share(_) => (SHARE_PROTOCOL_TYPE, GroupState::Empty), // the share module tracks the members and the real state
     };
     GroupListing { group: name.to_owned(), protocol_type: protocol_type.to_owned(), state }
 }
@@ -138,9 +146,9 @@ pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
     names: &LazyCell<TopicNames, F>,
 ) -> GroupDescription {
     let (generation, assignor, mut members) = match &group.kind {
-        Kind::Simple | Kind::Share(_) => (0, None, Vec::new()),
-        Kind::Classic(group) => describe_classic(group),
-        Kind::Modern(group) => describe_modern(group, names),
+        GroupKind::Simple | GroupKind::Share(_) => (0, None, Vec::new()),
+        GroupKind::Classic(group) => describe_classic(group),
+        GroupKind::Modern(group) => describe_modern(group, names),
     };
     members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
     members.iter_mut().for_each(|member| member.assignment.sort());
@@ -159,7 +167,7 @@ pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
 
 /// Fills in the start and end offsets of the partition, if it exists. Drops a commit that belongs to an earlier topic
 /// with the same name.
-pub(in crate::group) fn compare(offset: &mut GroupOffset, partition: Result<Arc<Partition>>) {
+pub(in crate::group) fn fill_log_offsets(offset: &mut GroupOffset, partition: Result<Arc<Partition>>) {
     let Ok(partition) = partition else { return };
     offset.committed.take_if(|committed| committed.check_topic(&offset.partition, partition.topic_id()).is_err());
     // If corruption hides the real end, report no end instead of one that is too small.

@@ -1,67 +1,69 @@
 //! The coordinator's handling of groups with the consumer protocol (KIP-848), and of members that leave any group.
 
-use super::Coordinator;
-use crate::group::event::{ConsumerHeartbeat, HeartbeatAnswer, LeavingMember, MemberIdentity, Now, Refusal};
-use crate::group::machine::GroupMachine;
+use super::GroupCoordinator;
+use crate::group::event::{
+    ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember, MemberIdentity,
+};
+use crate::group::machine::GroupStateMachine;
 use crate::group::modern::{BrokerTopics, ModernGroup, TopicsImage};
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
 use crate::topic::PendingWrite;
 
 /// The result of an event in a KIP-848 group: the records to append, and the value for the caller.
-type Outcome<T> = Result<(Vec<CoordinatorRecord>, T), Refusal>;
+type EventResult<T> = Result<(Vec<CoordinatorRecord>, T), GroupError>;
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Handles a KIP-848 heartbeat, by which a member joins or stays in the group. The resulting records are durable on
     /// return.
     pub(in crate::group) fn consumer_heartbeat(
         &self,
         group: &str,
         request: &ConsumerHeartbeat,
-    ) -> Result<HeartbeatAnswer, Refusal> {
+    ) -> Result<ConsumerHeartbeatResponse, GroupError> {
         if request.member_epoch == 0 {
-            self.make_room(group, true)?;
+            self.clear_other_protocol(group, true)?;
         }
-        let event = |machine: &mut GroupMachine, topics: &dyn TopicsImage, now| {
+        let event = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
             machine.consumer_heartbeat(group, request, topics, now)
         };
-        let (answer, recorded) = self.change_modern(group, true, event)?;
-        recorded.map_or(Ok(()), |recorded| recorded.wait()).map_err(Refusal::Unwritten)?;
-        Ok(answer)
+        let (response, pending_write) = self.change_modern(group, true, event)?;
+        pending_write.map_or(Ok(()), |pending_write| pending_write.wait()).map_err(GroupError::Unwritten)?;
+        Ok(response)
     }
 
     /// Applies expired timers and topic changes to a KIP-848 group. If the records cannot be written, a later call
     /// retries.
-    pub(in crate::group) fn catch_up(&self, group: &str) {
-        let due = |machine: &mut GroupMachine, topics: &dyn TopicsImage, now| {
-            Ok((machine.change_modern(group, |group| group.due(topics, now)), ()))
+    pub(in crate::group) fn run_due_changes(&self, group: &str) {
+        let due = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
+            Ok((machine.change_modern(group, |group| group.due_records(topics, now)), ()))
         };
-        if let Err(Refusal::Unwritten(error)) = self.change_modern(group, false, due) {
+        if let Err(GroupError::Unwritten(error)) = self.change_modern(group, false, due) {
             tracing::warn!(group, "cannot write a change of the group to __consumer_offsets, will retry: {error}");
         }
     }
 
     /// Prepares a group for a joining member: if the group is empty and has the other protocol, writes tombstones for
     /// its membership records. `is_modern` is whether the member uses the consumer protocol.
-    pub(in crate::group) fn make_room(&self, group: &str, is_modern: bool) -> Result<(), Refusal> {
-        let records = self.state().machine.make_room(group, is_modern);
+    pub(in crate::group) fn clear_other_protocol(&self, group: &str, is_modern: bool) -> Result<(), GroupError> {
+        let records = self.state().machine.other_protocol_tombstones(group, is_modern);
         if records.is_empty() {
             return Ok(());
         }
         // Compute the records again under the lock that covers the append, because a member may have joined meanwhile.
-        let written = self.write(group, false, |machine, _| Ok(machine.make_room(group, is_modern)));
-        written.map(drop).map_err(Refusal::Unwritten)
+        let written = self.write(group, false, |machine, _| Ok(machine.other_protocol_tombstones(group, is_modern)));
+        written.map(drop).map_err(GroupError::Unwritten)
     }
 
     /// Removes an in-process member from its group. With `will_return`, a static member keeps its partitions until its
     /// session expires.
     pub(in crate::group) fn leave(&self, group: &str, member: &MemberIdentity, will_return: bool) {
-        self.links.lock().remove(&member.member_id);
+        self.local_members.lock().remove(&member.member_id);
         let MemberIdentity { member_id, instance_id, .. } = member.clone();
         let leaving = LeavingMember { member_id: Some(member_id), instance_id };
         // Errors are ignored: a member that is already gone need not leave. The classic protocol has no request for a
         // temporary leave.
         if !will_return {
-            self.remove(group, &[leaving]);
+            self.leave_members(group, &[leaving]);
         } else {
             let _ = self.leave_modern(group, &leaving, true);
         }
@@ -69,11 +71,16 @@ impl Coordinator {
 
     /// Removes a member from a KIP-848 group. With `will_return`, a static member keeps its partitions until its
     /// session expires.
-    pub(crate) fn leave_modern(&self, group: &str, leaving: &LeavingMember, will_return: bool) -> Result<(), Refusal> {
+    pub(crate) fn leave_modern(
+        &self,
+        group: &str,
+        leaving: &LeavingMember,
+        will_return: bool,
+    ) -> Result<(), GroupError> {
         if !self.state().machine.is_modern(group) {
-            return Err(Refusal::GroupIdNotFound);
+            return Err(GroupError::GroupIdNotFound);
         }
-        let event = |machine: &mut GroupMachine, topics: &dyn TopicsImage, now| {
+        let event = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
             let leave = |group: &mut ModernGroup| Some(group.leave(leaving, will_return, topics, now));
             Ok((machine.change_modern(group, leave).transpose()?.unwrap_or_default(), ()))
         };
@@ -81,11 +88,11 @@ impl Coordinator {
     }
 
     /// Removes members from a group of either protocol. Returns one result for each member, in order.
-    pub(crate) fn remove(&self, group: &str, leaving: &[LeavingMember]) -> Vec<Result<(), Refusal>> {
+    pub(crate) fn leave_members(&self, group: &str, leaving: &[LeavingMember]) -> Vec<Result<(), GroupError>> {
         if !self.state().machine.is_modern(group) {
-            return self.handle(group, |machine, now| machine.leave(group, leaving, now));
+            return self.handle_event(group, |machine, now| machine.leave(group, leaving, now));
         }
-        let event = |machine: &mut GroupMachine, topics: &dyn TopicsImage, now| {
+        let event = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
             Ok(machine.change_modern(group, |group| {
                 let found: Vec<_> = leaving.iter().map(|leaving| group.find_member(leaving)).collect();
                 let member_ids: Vec<_> = found.iter().flatten().cloned().collect();
@@ -94,7 +101,7 @@ impl Coordinator {
         };
         match self.change_modern(group, false, event) {
             Ok((found, _)) => found.into_iter().map(|found| found.map(drop)).collect(),
-            Err(refusal) => leaving.iter().map(|_| Err(refusal.clone())).collect(),
+            Err(error) => leaving.iter().map(|_| Err(error.clone())).collect(),
         }
     }
 
@@ -104,33 +111,33 @@ impl Coordinator {
         &self,
         group: &str,
         is_awaited: bool,
-        event: impl FnOnce(&mut GroupMachine, &dyn TopicsImage, Now) -> Outcome<T>,
-    ) -> Result<(T, Option<PendingWrite>), Refusal> {
-        let partition = self.log.partition(group).map_err(Refusal::Unwritten)?;
+        event: impl FnOnce(&mut GroupStateMachine, &dyn TopicsImage, EventTime) -> EventResult<T>,
+    ) -> Result<(T, Option<PendingWrite>), GroupError> {
+        let partition = self.log.partition(group).map_err(GroupError::Unwritten)?;
         let topics = BrokerTopics::new(&self.topics);
         let mut state = self.state();
-        let (mut records, answer) = event(&mut state.machine, &topics, self.now())?;
-        let (mut written, mut concerned) = (Ok(None), Vec::new());
+        let (mut records, response) = event(&mut state.machine, &topics, self.now())?;
+        let (mut written, mut affected_members) = (Ok(None), Vec::new());
         while !records.is_empty() && written.is_ok() {
-            concerned.extend(records.iter().filter_map(removed_member));
+            affected_members.extend(records.iter().filter_map(removed_member));
             written = self.append(&mut state, &partition, records, is_awaited).map(Some);
             // Read the clock again, so that `now` is not earlier than the time at which the records were applied.
             let now = self.now();
-            records = state.machine.change_modern(group, |group| group.due(&topics, now));
+            records = state.machine.change_modern(group, |group| group.due_records(&topics, now));
         }
         if let Ok(Some(_)) = written {
-            concerned.extend(state.machine.change_modern(group, |group| group.members_with_news(&topics)));
+            affected_members.extend(state.machine.change_modern(group, |group| group.members_to_notify(&topics)));
         }
         let next = state.machine.next_deadline();
         drop(state);
         if let Some(next) = next {
-            self.look_again_at(next);
+            self.schedule_timer(next);
         }
-        self.notify(&concerned);
-        if !is_awaited && let Ok(Some(recorded)) = &written {
-            recorded.partition().wake_waiters();
+        self.notify(&affected_members);
+        if !is_awaited && let Ok(Some(pending_write)) = &written {
+            pending_write.partition().wake_waiters();
         }
-        Ok((answer, written.map_err(Refusal::Unwritten)?))
+        Ok((response, written.map_err(GroupError::Unwritten)?))
     }
 }
 

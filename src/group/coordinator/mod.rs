@@ -32,17 +32,17 @@ use std::time::Instant;
 
 use uuid::Uuid;
 
-use self::administration::unknown;
-use self::partition_creation::Preparation;
-use self::start_offsets::has_yet_to_begin;
-use super::classic::Effects;
-use super::event::{Answer, CallId, JoinGroup, MemberIdentity, Now, Refusal, SyncGroup};
-use super::local_members::Links;
-use super::machine::GroupMachine;
-use super::member::{Call, Link, Member, MemberSettings};
+use self::administration::group_not_found;
+use self::partition_creation::PartitionCreationRequest;
+use self::start_offsets::is_start_placeholder;
+use super::classic::GroupEffects;
+use super::event::{EventTime, GroupError, GroupResponse, JoinGroup, MemberIdentity, RequestId, SyncGroup};
+use super::local_members::LocalMembers;
+use super::machine::GroupStateMachine;
+use super::member::{LocalMember, MemberLink, MemberSettings, PendingResponse};
 use super::modern::BrokerTopics;
 use super::offsets_log::OffsetsLog;
-use super::pending_commits::Unsettled;
+use super::pending_commits::UnappliedCommits;
 use super::record::{CoordinatorRecord, GroupMetadata};
 use crate::client::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
@@ -60,28 +60,28 @@ use crate::wait::{Timer, Waiter};
 ///
 /// User code never runs under the coordinator's lock.
 #[derive(Debug)]
-pub(crate) struct Coordinator {
+pub(crate) struct GroupCoordinator {
     pub(super) topics: Arc<Topics>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) timer: Arc<Timer>,
     pub(super) log: OffsetsLog,
     state: Mutex<CoordinatorState>,
     /// The in-process members.
-    pub(super) links: Mutex<Links>,
+    pub(super) local_members: Mutex<LocalMembers>,
     /// Requests for the timer thread to create partitions of `__consumer_offsets`.
-    pub(super) preparations: Mutex<Vec<Preparation>>,
+    pub(super) creation_requests: Mutex<Vec<PartitionCreationRequest>>,
 }
 
 #[derive(Debug)]
 pub(super) struct CoordinatorState {
-    pub(super) machine: GroupMachine,
-    pub(super) unsettled: Unsettled,
+    pub(super) machine: GroupStateMachine,
+    pub(super) pending_commits: UnappliedCommits,
     /// The classic join and sync requests that are waiting for a response.
-    calls: HashMap<CallId, Arc<Call>>,
-    next_call: u64,
+    waiting_requests: HashMap<RequestId, Arc<PendingResponse>>,
+    next_request_id: u64,
 }
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Replays `__consumer_offsets`, if it exists. `resumed` has the ids of the producers whose transactions continue.
     ///
     /// If `may_have_lost` returns true for a partition, a committed offset past its log end refers to lost records and
@@ -101,38 +101,46 @@ impl Coordinator {
         may_have_lost: impl Fn(&TopicPartition) -> bool,
     ) -> Result<(Arc<Self>, usize)> {
         let mut log = OffsetsLog::new(Arc::clone(topics), Arc::clone(clock), settings);
-        let mut machine = GroupMachine::new(settings.clone());
+        let mut machine = GroupStateMachine::new(settings.clone());
         let instant = clock.instant();
-        let mut unsettled = Unsettled::default();
-        unsettled.pending =
-            log.replay(resumed, |record, timestamp| machine.apply(record, Now { instant, timestamp }))?;
-        let coordinator = Arc::new(Coordinator {
+        let mut pending_commits = UnappliedCommits::default();
+        pending_commits.transactional = log.replay(resumed, |append_group_metadata, timestamp| {
+            machine.apply(append_group_metadata, EventTime { instant, timestamp })
+        })?;
+        let coordinator = Arc::new(GroupCoordinator {
             topics: Arc::clone(topics),
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
             log,
-            state: Mutex::new(CoordinatorState { machine, unsettled, calls: HashMap::new(), next_call: 0 }),
-            links: Mutex::default(),
-            preparations: Mutex::default(),
+            state: Mutex::new(CoordinatorState {
+                machine,
+                pending_commits,
+                waiting_requests: HashMap::new(),
+                next_request_id: 0,
+            }),
+            local_members: Mutex::default(),
+            creation_requests: Mutex::default(),
         });
-        let task: Weak<Coordinator> = Arc::downgrade(&coordinator);
+        let task: Weak<GroupCoordinator> = Arc::downgrade(&coordinator);
         timer.add(task);
-        let clamped = coordinator.clamp(may_have_lost)?;
-        coordinator.log.correct_settings();
+        let clamped = coordinator.clamp_offsets(may_have_lost)?;
+        coordinator.log.reset_topic_config();
         let now = coordinator.now();
-        coordinator.state.lock().machine.begin(now);
+        coordinator.state.lock().machine.finish_replay(now);
         // In-process members died with the previous process. Remove them before any new member can join.
         coordinator.expire_members(now.instant);
         Ok((coordinator, clamped))
     }
 
-    fn clamp(&self, may_have_lost: impl Fn(&TopicPartition) -> bool) -> Result<usize> {
+    fn clamp_offsets(&self, may_have_lost: impl Fn(&TopicPartition) -> bool) -> Result<usize> {
         let log_end = |partition: &TopicPartition| {
             may_have_lost(partition).then(|| self.topics.partition(partition).ok()?.log_end().ok())?
         };
-        let records = self.state().machine.clamp(log_end, self.clock.now());
+        let records = self.state().machine.clamp_records(log_end, self.clock.now());
         let count = records.len();
-        let written = records.into_iter().map(|(group, record)| self.write(&group, true, |_, _| Ok(vec![record])));
+        let written = records
+            .into_iter()
+            .map(|(group, append_group_metadata)| self.write(&group, true, |_, _| Ok(vec![append_group_metadata])));
         let written: Vec<_> = written.collect::<Result<_>>()?; // append all before waiting, so that each partition needs only one sync
         written.iter().try_for_each(|written| written.wait())?;
         Ok(count + self.clamp_pending(log_end)?)
@@ -140,148 +148,167 @@ impl Coordinator {
 
     /// Creates an in-process member that has not joined yet. `waiter` is woken when the member must act or a response
     /// arrives.
-    pub(crate) fn member(self: &Arc<Self>, settings: MemberSettings, waiter: &Arc<Waiter>) -> Result<Member> {
+    pub(crate) fn new_member(self: &Arc<Self>, settings: MemberSettings, waiter: &Arc<Waiter>) -> Result<LocalMember> {
         self.log.partition(&settings.group)?; // create the partition now, with no lock held, instead of during the first commit
-        Ok(Member::new(self, settings, waiter, self.clock.instant()))
+        Ok(LocalMember::new(self, settings, waiter, self.clock.instant()))
     }
 
-    pub(super) fn join(&self, group: &str, call: Arc<Call>, request: JoinGroup) -> Arc<Call> {
-        if let Err(refusal) = self.make_room(group, false) {
-            call.settle(Answer::Joined(Err(refusal)));
-            return call;
+    pub(super) fn join(
+        &self,
+        group: &str,
+        submit_request: Arc<PendingResponse>,
+        request: JoinGroup,
+    ) -> Arc<PendingResponse> {
+        if let Err(group_error) = self.clear_other_protocol(group, false) {
+            submit_request.complete(GroupResponse::Join(Err(group_error)));
+            return submit_request;
         }
-        self.call(group, call, |machine, id, now| machine.join(group, id, request, now))
+        self.submit_request(group, submit_request, |machine, id, now| machine.join(group, id, request, now))
     }
 
-    pub(super) fn sync(&self, group: &str, call: Arc<Call>, request: SyncGroup) -> Arc<Call> {
+    pub(super) fn sync(
+        &self,
+        group: &str,
+        submit_request: Arc<PendingResponse>,
+        request: SyncGroup,
+    ) -> Arc<PendingResponse> {
         if !request.assignments.is_empty() {
             // This is the leader's request. All members go into one record, which may need a larger batch size limit.
             let len = self.state().machine.record_len_max(group, &request.assignments);
-            if let Err(error) = self.log.make_room(len) {
-                call.settle(Answer::Synced(Err(Refusal::Unwritten(error))));
-                return call;
+            if let Err(error) = self.log.ensure_record_fits(len) {
+                submit_request.complete(GroupResponse::Sync(Err(GroupError::Unwritten(error))));
+                return submit_request;
             }
         }
-        self.call(group, call, |machine, id, now| machine.sync(group, id, request, now))
+        self.submit_request(group, submit_request, |machine, id, now| machine.sync(group, id, request, now))
     }
 
     /// Handles a heartbeat that only keeps the member's session alive. Works for both protocols.
-    pub(crate) fn heartbeat(&self, group: &str, member: &MemberIdentity) -> result::Result<(), Refusal> {
-        self.handle(group, |machine, now| (machine.heartbeat(group, member, now), Effects::default()))
+    pub(crate) fn heartbeat(&self, group: &str, new_member: &MemberIdentity) -> result::Result<(), GroupError> {
+        self.handle_event(group, |machine, now| (machine.heartbeat(group, new_member, now), GroupEffects::default()))
     }
 
     /// Fails all requests that are waiting for a response, because nothing more will be written.
     pub(crate) fn close(&self) {
-        let answers = {
+        let responses = {
             let mut state = self.state.lock();
-            let answers = state.machine.close();
-            state.take_calls(answers)
+            let responses = state.machine.close();
+            state.take_waiting_requests(responses)
         };
-        for (call, answer) in answers {
-            call.settle(answer);
+        for (submit_request, respond) in responses {
+            submit_request.complete(respond);
         }
     }
 
     /// Runs the timers of all groups that have a deadline at or before `now`.
     pub(super) fn expire_members(&self, now: Instant) {
-        let due = self.state.lock().machine.due(now);
+        let due = self.state.lock().machine.due_groups(now);
         for group in due {
             // The previous group may have waited long for the disk. Send the overdue heartbeats first, so that the
             // delay expires no member of this group.
             let instant = self.clock.instant();
-            self.beat(instant);
-            self.handle(&group, |machine, now| ((), machine.expire(&group, Now { instant, ..now })));
-            self.catch_up(&group);
+            self.check_local_members(instant);
+            self.handle_event(&group, |machine, now| ((), machine.expire(&group, EventTime { instant, ..now })));
+            self.run_due_changes(&group);
         }
     }
 
-    fn call(
+    fn submit_request(
         &self,
         group: &str,
-        call: Arc<Call>,
-        event: impl FnOnce(&mut GroupMachine, CallId, Now) -> Effects,
-    ) -> Arc<Call> {
+        submit_request: Arc<PendingResponse>,
+        event: impl FnOnce(&mut GroupStateMachine, RequestId, EventTime) -> GroupEffects,
+    ) -> Arc<PendingResponse> {
         let id = {
             let mut state = self.state.lock();
-            let id = CallId(state.next_call);
-            state.next_call += 1;
-            state.calls.insert(id, Arc::clone(&call));
+            let id = RequestId(state.next_request_id);
+            state.next_request_id += 1;
+            state.waiting_requests.insert(id, Arc::clone(&submit_request));
             id
         };
-        self.handle(group, |machine, now| ((), event(machine, id, now)));
-        call
+        self.handle_event(group, |machine, now| ((), event(machine, id, now)));
+        submit_request
     }
 
     /// Runs `event` on the state machine, appends the resulting classic group record, and then sends the responses and
     /// notifications. The caller must not hold a lock.
-    pub(super) fn handle<T>(&self, group: &str, event: impl FnOnce(&mut GroupMachine, Now) -> (T, Effects)) -> T {
+    pub(super) fn handle_event<T>(
+        &self,
+        group: &str,
+        event: impl FnOnce(&mut GroupStateMachine, EventTime) -> (T, GroupEffects),
+    ) -> T {
         let mut state = self.state.lock();
         let now = self.now();
         let (returned, mut effects) = event(&mut state.machine, now);
-        let mut answers = state.take_calls(std::mem::take(&mut effects.answers));
-        let mut recorded = None;
-        let mut depend = Vec::new();
+        let mut responses = state.take_waiting_requests(std::mem::take(&mut effects.responses));
+        let mut pending_write = None;
+        let mut deferred = Vec::new();
         while let Some(metadata) = effects.record.take() {
-            let written = self.record(group, &metadata);
-            let outcome = written.as_ref().map(drop).map_err(|error| Refusal::Unwritten(error.clone()));
-            let follow = state.machine.written(group, &metadata, outcome, now);
-            effects.notified.extend(follow.notified);
-            effects.record = follow.record;
+            let written = self.append_group_metadata(group, &metadata);
+            let outcome = written.as_ref().map(drop).map_err(|error| GroupError::Unwritten(error.clone()));
+            let follow_up = state.machine.on_record_written(group, &metadata, outcome, now);
+            effects.notified.extend(follow_up.notified);
+            effects.record = follow_up.record;
             match written {
                 Ok(written) => {
-                    depend.extend(state.take_calls(follow.answers));
-                    recorded = Some(written);
+                    deferred.extend(state.take_waiting_requests(follow_up.responses));
+                    pending_write = Some(written);
                 }
-                Err(_) => answers.extend(state.take_calls(follow.answers)),
+                Err(_) => responses.extend(state.take_waiting_requests(follow_up.responses)),
             }
         }
         let next = state.machine.next_deadline();
         drop(state);
         if let Some(next) = next {
-            self.look_again_at(next);
+            self.schedule_timer(next);
         }
-        for (call, answer) in answers {
-            self.answer(&call, answer);
+        for (submit_request, respond) in responses {
+            self.respond(&submit_request, respond);
         }
         self.notify(&effects.notified);
-        if let Some(recorded) = recorded {
-            self.tell_when_durable(&recorded, depend);
+        if let Some(pending_write) = pending_write {
+            self.respond_when_durable(&pending_write, deferred);
         }
         returned
     }
 
     /// Appends the metadata record of a classic group.
-    fn record(&self, group: &str, metadata: &GroupMetadata) -> Result<PendingWrite> {
-        let partition = self.log.existing_partition(group)?.ok_or_else(|| unknown(group))?; // the partition was created before its members joined
-        let record = CoordinatorRecord::GroupMetadata { group: group.to_owned(), metadata: Some(metadata.clone()) };
-        let (offsets, outcome) = self.log.append(&partition, &[record], false);
+    fn append_group_metadata(&self, group: &str, metadata: &GroupMetadata) -> Result<PendingWrite> {
+        let partition = self.log.existing_partition(group)?.ok_or_else(|| group_not_found(group))?; // the partition was created before its members joined
+        let append_group_metadata =
+            CoordinatorRecord::GroupMetadata { group: group.to_owned(), metadata: Some(metadata.clone()) };
+        let (offsets, outcome) = self.log.append(&partition, &[append_group_metadata], false);
         outcome.map(|()| PendingWrite::new(partition, offsets.last().map_or(0, |last| last + 1)))
     }
 
     /// Waits until `pending_write` is durable, and then sends the responses that depend on it. If the write fails, they
     /// become errors. Does not wait if there are no responses.
-    fn tell_when_durable(&self, recorded: &PendingWrite, answers: Vec<(Arc<Call>, Answer)>) {
-        if answers.is_empty() {
-            return recorded.partition().wake_waiters();
+    fn respond_when_durable(
+        &self,
+        pending_write: &PendingWrite,
+        responses: Vec<(Arc<PendingResponse>, GroupResponse)>,
+    ) {
+        if responses.is_empty() {
+            return pending_write.partition().wake_waiters();
         }
-        let durable = recorded.wait();
-        for (call, answer) in answers {
-            let answer = match &durable {
-                Ok(()) => answer,
-                Err(error) => answer.refused(Refusal::Unwritten(error.clone())),
+        let durable = pending_write.wait();
+        for (submit_request, respond) in responses {
+            let respond = match &durable {
+                Ok(()) => respond,
+                Err(error) => respond.with_error(GroupError::Unwritten(error.clone())),
             };
-            self.answer(&call, answer);
+            self.respond(&submit_request, respond);
         }
     }
 
-    fn answer(&self, call: &Call, answer: Answer) {
-        if let (Answer::Joined(Ok(joined)), Some(link)) = (&answer, &call.link) {
-            let first_heartbeat = link.note_joined(joined, self.clock.instant());
+    fn respond(&self, submit_request: &PendingResponse, respond: GroupResponse) {
+        if let (GroupResponse::Join(Ok(joined)), Some(link)) = (&respond, &submit_request.link) {
+            let first_heartbeat = link.on_joined(joined, self.clock.instant());
             if let Some(first) = first_heartbeat {
-                self.look_after_at(link, first);
+                self.schedule_member_check(link, first);
             }
         }
-        call.settle(answer);
+        submit_request.complete(respond);
     }
 
     /// Wakes the in-process members among `members`, so that they check their group's state.
@@ -289,16 +316,16 @@ impl Coordinator {
         if members.is_empty() {
             return;
         }
-        let links: Vec<_> = {
-            let links = self.links.lock();
-            members.iter().filter_map(|member| links.get(member)).collect()
+        let local_members: Vec<_> = {
+            let local_members = self.local_members.lock();
+            members.iter().filter_map(|new_member| local_members.get(new_member)).collect()
         };
-        links.iter().for_each(|link| link.want());
+        local_members.iter().for_each(|link| link.notify());
     }
 
     /// Commits offsets. The commit is in the log on return, and takes effect once it is durable.
     ///
-    /// - `member` is `None` for a consumer with manually assigned partitions.
+    /// - `new_member` is `None` for a consumer with manually assigned partitions.
     /// - `source_partitions` are the partitions that the offsets were read from, if any. The commit fails if one was
     ///   deleted, because its offsets are not valid in a recreated topic.
     /// - `is_awaited` means that the caller [waits](PendingWrite::wait) for durability immediately.
@@ -307,33 +334,33 @@ impl Coordinator {
     pub(crate) fn commit(
         &self,
         group: &str,
-        member: Option<&MemberIdentity>,
+        new_member: Option<&MemberIdentity>,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
-        read: &[Arc<Partition>],
+        source_partitions: &[Arc<Partition>],
         is_awaited: bool,
-        is_kept: bool,
-    ) -> result::Result<PendingWrite, Refusal> {
-        let mut refusal = None;
+        still_owned: bool,
+    ) -> result::Result<PendingWrite, GroupError> {
+        let mut group_error = None;
         let written = self.write(group, is_awaited, |machine, now| {
             // These checks run under the lock. A topic deletion takes the same lock afterwards to delete the topic's
             // offsets.
-            let topic_ids = self.find_topics(offsets)?;
-            read.iter().try_for_each(|partition| partition.check_exists())?;
-            let checked = match machine.commit(group, member, offsets, &BrokerTopics::new(&self.topics), now) {
-                Err(Refusal::RebalanceInProgress) if is_kept => machine.commit_records(group, offsets, now),
+            let topic_ids = self.topic_ids_for(offsets)?;
+            source_partitions.iter().try_for_each(|partition| partition.check_exists())?;
+            let checked = match machine.commit(group, new_member, offsets, &BrokerTopics::new(&self.topics), now) {
+                Err(GroupError::RebalanceInProgress) if still_owned => machine.commit_records(group, offsets, now),
                 checked => checked,
             };
             match checked {
-                Ok(records) => Ok(in_their_topics(records, topic_ids)),
-                Err(refused) => {
-                    refusal = Some(refused);
+                Ok(records) => Ok(with_topic_ids(records, topic_ids)),
+                Err(error) => {
+                    group_error = Some(error);
                     Ok(Vec::new())
                 }
             }
         });
-        match refusal {
-            Some(refusal) => Err(refusal),
-            None => written.map_err(Refusal::Unwritten),
+        match group_error {
+            Some(group_error) => Err(group_error),
+            None => written.map_err(GroupError::Unwritten),
         }
     }
 
@@ -343,7 +370,7 @@ impl Coordinator {
     ///
     /// `UnknownTopicOrPartition`, or `InconsistentTopicId` for an offset that was read from an earlier topic with the
     /// same name.
-    pub(super) fn find_topics(&self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<Vec<Uuid>> {
+    pub(super) fn topic_ids_for(&self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<Vec<Uuid>> {
         let find = |(name, offset): &(TopicPartition, OffsetAndMetadata)| {
             let topic_id = self.topics.partition(name)?.topic_id();
             offset.check_topic(name, topic_id).map(|()| topic_id)
@@ -358,21 +385,21 @@ impl Coordinator {
         group: &str,
         partitions: &[TopicPartition],
     ) -> Result<Vec<Option<OffsetAndMetadata>>> {
-        let known = self.known_place(group, partitions)?;
-        Ok(known.into_iter().map(|known| known.filter(|known| !has_yet_to_begin(known))).collect())
+        let known = self.committed_with_placeholders(group, partitions)?;
+        Ok(known.into_iter().map(|known| known.filter(|known| !is_start_placeholder(known))).collect())
     }
 
-    /// Like [`committed`](Self::committed), but also returns [start placeholders](has_yet_to_begin).
-    pub(crate) fn known_place(
+    /// Like [`committed`](Self::committed), but also returns [start placeholders](is_start_placeholder).
+    pub(crate) fn committed_with_placeholders(
         &self,
         group: &str,
         partitions: &[TopicPartition],
     ) -> Result<Vec<Option<OffsetAndMetadata>>> {
         self.log.existing_partition(group)?;
         // A new owner must start after the last commit, even if the committing member did not wait for it.
-        let underway = self.state().unsettled.of_group(group);
-        if let Some(underway) = underway {
-            let _ = underway.wait(); // a failed commit does not take effect, and the committer gets the error
+        let pending_write = self.state().pending_commits.last_write_of(group);
+        if let Some(pending_write) = pending_write {
+            let _ = pending_write.wait(); // a failed commit does not take effect, and the committer gets the error
         }
         let state = self.state();
         // An offset of a deleted topic is not valid for a recreated topic with the same name.
@@ -390,7 +417,7 @@ impl Coordinator {
         &self,
         group: &str,
         is_awaited: bool,
-        decide: impl FnOnce(&mut GroupMachine, Now) -> Result<Vec<CoordinatorRecord>>,
+        decide: impl FnOnce(&mut GroupStateMachine, EventTime) -> Result<Vec<CoordinatorRecord>>,
     ) -> Result<PendingWrite> {
         let partition = self.log.partition(group)?; // before taking the lock, because this may create the partition
         let mut state = self.state();
@@ -407,27 +434,27 @@ impl Coordinator {
         names: &[String],
         decide: impl Fn(&CoordinatorState, &str, Timestamp) -> Vec<CoordinatorRecord>,
     ) -> Result<()> {
-        let (mut outcome, mut recorded) = (Ok(()), BTreeMap::new());
-        for names in names.chunks(GROUPS_AT_A_TIME) {
+        let (mut outcome, mut last_writes) = (Ok(()), BTreeMap::new());
+        for names in names.chunks(GROUPS_PER_LOCK) {
             let mut state = self.state();
-            let mut wanted: BTreeMap<i32, (Arc<Partition>, Vec<_>)> = BTreeMap::new();
+            let mut by_partition: BTreeMap<i32, (Arc<Partition>, Vec<_>)> = BTreeMap::new();
             for name in names {
                 let records = decide(&state, name, self.now().timestamp);
                 // Skip a group whose partition could not be replayed, because its state is unknown.
                 let Ok(Some(partition)) = self.log.existing_partition(name) else { continue };
                 if !records.is_empty() {
-                    let place = wanted.entry(partition.name().partition());
-                    place.or_insert_with(|| (partition, Vec::new())).1.extend(records);
+                    let entry = by_partition.entry(partition.name().partition());
+                    entry.or_insert_with(|| (partition, Vec::new())).1.extend(records);
                 }
             }
-            for (number, (partition, records)) in wanted {
+            for (number, (partition, records)) in by_partition {
                 match self.append(&mut state, &partition, records, true) {
-                    Ok(written) => _ = recorded.insert(number, written), // waiting for the last write of a partition covers the earlier ones
+                    Ok(written) => _ = last_writes.insert(number, written), // waiting for the last write of a partition covers the earlier ones
                     Err(error) => outcome = outcome.and(Err(error)),
                 }
             }
         }
-        recorded.into_values().fold(outcome, |outcome, recorded| outcome.and(recorded.wait()))
+        last_writes.into_values().fold(outcome, |outcome, last_writes| outcome.and(last_writes.wait()))
     }
 
     /// Appends `records`, which must all belong to `partition`. They are applied to the state machine, or queued until
@@ -443,37 +470,37 @@ impl Coordinator {
         let had_failed = has_failed();
         let (offsets, outcome) = self.log.append(partition, &records, is_awaited);
         let end = offsets.last().map_or(Offset::MIN, |last| last + 1);
-        let may_be_there = outcome.is_err() && !had_failed && has_failed(); // a log that had already failed writes nothing
-        let CoordinatorState { machine, unsettled, .. } = state;
+        let may_be_in_log = outcome.is_err() && !had_failed && has_failed(); // a log that had already failed writes nothing
+        let CoordinatorState { machine, pending_commits, .. } = state;
         // Records whose append failed may still be in the log. `Offset::MAX` keeps them queued forever, after all
         // others.
         let offsets =
-            offsets.into_iter().chain(may_be_there.then(|| std::iter::repeat(Offset::MAX)).into_iter().flatten());
-        unsettled.push(partition, offsets.zip(records), machine, self.now());
+            offsets.into_iter().chain(may_be_in_log.then(|| std::iter::repeat(Offset::MAX)).into_iter().flatten());
+        pending_commits.push(partition, offsets.zip(records), machine, self.now());
         outcome.map(|()| PendingWrite::new(Arc::clone(partition), end))
     }
 
     /// Locks the state, and first applies the commits that have become durable.
     pub(super) fn state(&self) -> MutexGuard<'_, CoordinatorState> {
         let mut state = self.state.lock();
-        let CoordinatorState { machine, unsettled, .. } = &mut *state;
-        unsettled.settle(machine, || self.now());
+        let CoordinatorState { machine, pending_commits, .. } = &mut *state;
+        pending_commits.apply_durable(machine, || self.now());
         state
     }
 
-    pub(super) fn now(&self) -> Now {
-        Now { instant: self.clock.instant(), timestamp: self.clock.now() }
+    pub(super) fn now(&self) -> EventTime {
+        EventTime { instant: self.clock.instant(), timestamp: self.clock.now() }
     }
 
     /// Schedules the coordinator's timer to run no later than `at`.
-    pub(super) fn look_again_at(&self, at: Instant) {
+    pub(super) fn schedule_timer(&self, at: Instant) {
         self.timer.wake_at(self, at);
     }
 
     /// Schedules the next heartbeat or poll timeout check of an in-process member for `at`.
-    pub(super) fn look_after_at(&self, link: &Arc<Link>, at: Instant) {
-        self.links.lock().look_at(link, at);
-        self.look_again_at(at);
+    pub(super) fn schedule_member_check(&self, link: &Arc<MemberLink>, at: Instant) {
+        self.local_members.lock().schedule_check(link, at);
+        self.schedule_timer(at);
     }
 
     /// Creates `__consumer_offsets` with `partitions` partitions instead of the configured number.
@@ -490,17 +517,23 @@ impl Coordinator {
 }
 
 /// The number of groups that a bulk operation processes before it releases the lock.
-const GROUPS_AT_A_TIME: usize = 100;
+const GROUPS_PER_LOCK: usize = 100;
 
 impl CoordinatorState {
-    fn take_calls(&mut self, answers: Vec<(CallId, Answer)>) -> Vec<(Arc<Call>, Answer)> {
-        answers.into_iter().filter_map(|(id, answer)| Some((self.calls.remove(&id)?, answer))).collect()
+    fn take_waiting_requests(
+        &mut self,
+        responses: Vec<(RequestId, GroupResponse)>,
+    ) -> Vec<(Arc<PendingResponse>, GroupResponse)> {
+        responses
+            .into_iter()
+            .filter_map(|(id, response)| Some((self.waiting_requests.remove(&id)?, response)))
+            .collect()
     }
 }
 
 /// Sets the topic id of each offset commit record from `topic_ids`, which has the same order. The id keeps the offset
 /// from being used for a recreated topic.
-pub(super) fn in_their_topics(mut records: Vec<CoordinatorRecord>, topic_ids: Vec<Uuid>) -> Vec<CoordinatorRecord> {
+pub(super) fn with_topic_ids(mut records: Vec<CoordinatorRecord>, topic_ids: Vec<Uuid>) -> Vec<CoordinatorRecord> {
     for (record, id) in records.iter_mut().zip(topic_ids) {
         if let CoordinatorRecord::OffsetCommit { committed: Some(committed), .. } = record {
             committed.topic_id = Some(id.into_bytes());

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::administration::unknown;
-use super::{Coordinator, CoordinatorState};
+use super::administration::group_not_found;
+use super::{CoordinatorState, GroupCoordinator};
 use crate::error::Result;
 use crate::group::record::{CommittedOffset, CoordinatorRecord};
 use crate::types::Timestamp;
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Deletes all committed offsets of a deleted topic. Durable on return.
     ///
     /// Groups whose records could not be replayed keep their offsets, because those are unknown. If a failed commit may
@@ -17,29 +17,29 @@ impl Coordinator {
     /// has.
     ///
     /// Follows Kafka's `GroupCoordinator.onPartitionsDeleted`.
-    pub(crate) fn forget_topic(&self, topic: &str) -> Result<()> {
-        let mut recorded = Vec::new();
+    pub(crate) fn delete_topic_offsets(&self, topic: &str) -> Result<()> {
+        let mut pending_writes = Vec::new();
         {
             let mut state = self.state();
-            for (group, records) in state.machine.tombstones(topic, &state.unsettled) {
+            for (group, records) in state.machine.topic_tombstones(topic, &state.pending_commits) {
                 if let Ok(Some(partition)) = self.log.existing_partition(&group) {
-                    recorded.push(self.append(&mut state, &partition, records, true)?);
+                    pending_writes.push(self.append(&mut state, &partition, records, true)?);
                 }
             }
         }
-        recorded.into_iter().try_for_each(|recorded| recorded.wait())
+        pending_writes.into_iter().try_for_each(|pending_writes| pending_writes.wait())
     }
 
     /// Deletes a group's offsets and membership records. Durable on return. After an error, some of the offsets may
     /// remain.
-    pub(crate) fn delete(&self, group: &str) -> Result<()> {
-        let Some(partition) = self.log.existing_partition(group)? else { return Err(unknown(group)) };
-        let recorded = {
+    pub(crate) fn delete_group(&self, group: &str) -> Result<()> {
+        let Some(partition) = self.log.existing_partition(group)? else { return Err(group_not_found(group)) };
+        let pending_write = {
             let mut state = self.state();
-            let records = state.machine.delete(group, &state.unsettled)?;
+            let records = state.machine.group_tombstones(group, &state.pending_commits)?;
             self.append(&mut state, &partition, records, true)?
         };
-        recorded.wait()
+        pending_write.wait()
     }
 
     /// Finds the groups that had not read the records deleted since the last call. Logs a warning for each, and adds to
@@ -47,12 +47,12 @@ impl Coordinator {
     ///
     /// A group's progress is the position of its consumers if they report one, and otherwise its committed offset.
     /// Records that it has committed since the deletion count as read.
-    pub(crate) fn note_deletions(&self) {
+    pub(crate) fn report_unread_deletions(&self) {
         let mut by_group: BTreeMap<String, (u64, usize)> = BTreeMap::new();
         for (partition, deleted) in self.topics.usage().take_deleted() {
-            let by_mark =
+            let unread_by_group =
                 self.topics.partition(&partition).map(|partition| partition.take_unread()).unwrap_or_default();
-            for (group, unread) in self.state().machine.note_deleted(&partition, &deleted, &by_mark) {
+            for (group, unread) in self.state().machine.count_unread_deletions(&partition, &deleted, &unread_by_group) {
                 let (records, partitions) = by_group.entry(group).or_default();
                 *records += unread;
                 *partitions += 1;
@@ -69,12 +69,12 @@ impl Coordinator {
     /// After an unexpected forward jump of the wall clock, the age of a commit is unknown. Commits from before the jump
     /// are then rewritten with the new time, which restarts their retention. Recurring pauses of the machine only delay
     /// expiry.
-    pub(crate) fn expire(&self, retention: Duration) -> Result<()> {
+    pub(crate) fn expire_offsets(&self, retention: Duration) -> Result<()> {
         let (expiry_time, jumped_at) = (self.topics.expiry_time(), self.topics.clock_jumped_at());
         let names = self.state().machine.names();
         self.write_for_each(&names, |state, name, now| match jumped_at {
-            None => state.over(name, now.min(expiry_time), retention),
-            Some(jumped_at) => state.committed_anew(name, jumped_at, now),
+            None => state.expiry_tombstones(name, now.min(expiry_time), retention),
+            Some(jumped_at) => state.recommit_records(name, jumped_at, now),
         })
     }
 }
@@ -82,9 +82,9 @@ impl Coordinator {
 impl CoordinatorState {
     /// Returns records that recommit, with the timestamp `now`, each offset that can expire and was committed before
     /// `jumped_at`.
-    fn committed_anew(&self, group: &str, jumped_at: Timestamp, now: Timestamp) -> Vec<CoordinatorRecord> {
+    fn recommit_records(&self, group: &str, jumped_at: Timestamp, now: Timestamp) -> Vec<CoordinatorRecord> {
         let since = Duration::from_millis(u64::try_from(now - jumped_at).unwrap_or(0) + 1);
-        let mut records = self.over(group, now, since);
+        let mut records = self.expiry_tombstones(group, now, since);
         records.retain_mut(|record| {
             let Some((_, partition)) = record.committed_partition() else { return false }; // drop the membership tombstones
             let CoordinatorRecord::OffsetCommit { committed, .. } = record else { return false };
@@ -97,13 +97,13 @@ impl CoordinatorState {
 
     /// Returns tombstones for a group's offsets that have expired at `now`, and for the group itself if nothing is
     /// left.
-    fn over(&self, group: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
-        let records = self.machine.over(group, now, retention);
+    fn expiry_tombstones(&self, group: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
+        let records = self.machine.expiry_tombstones(group, now, retention);
         if records.is_empty() {
             return records;
         }
         // An offset with a commit that has not taken effect yet is in use, so neither it nor its group may expire.
-        let fresh: Vec<_> = self.unsettled.keys().filter(|(name, _)| *name == group).collect();
+        let fresh: Vec<_> = self.pending_commits.keys().filter(|(name, _)| *name == group).collect();
         let is_fresh =
             |record: &CoordinatorRecord| record.committed_partition().is_some_and(|key| fresh.contains(&key));
         let (fresh, mut records): (Vec<_>, Vec<_>) = records.into_iter().partition(is_fresh);

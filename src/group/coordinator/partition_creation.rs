@@ -1,48 +1,52 @@
 //! Creation of a group's offsets partition on the timer thread, for async tasks that must not block on the disk.
 
-use super::Coordinator;
+use super::GroupCoordinator;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::wait::Waiter;
 
 /// A request to create a group's offsets partition. Dropping it sets the completion flag and wakes the waiter, whether
 /// or not the creation succeeded.
 #[derive(Debug)]
-pub(in crate::group) struct Preparation {
+pub(in crate::group) struct PartitionCreationRequest {
     group: String,
     waiter: Arc<Waiter>,
-    is_over: Arc<AtomicBool>,
+    is_done: Arc<AtomicBool>,
 }
 
-impl Drop for Preparation {
+impl Drop for PartitionCreationRequest {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Release);
-        self.waiter.wake_among_others();
+        self.is_done.store(true, Ordering::Release);
+        self.waiter.wake_catching_panic();
     }
 }
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Asks the timer thread to create the offsets partition of `group`. The returned flag becomes true when the
     /// attempt has finished, and `waiter` is then woken. A member that joins afterwards either finds the partition or
     /// gets the creation error.
     ///
     /// Returns `None` if there is nothing to wait for: the partition exists or is unavailable, or the timer has no
     /// thread.
-    pub(crate) fn prepare(&self, group: &str, waiter: &Arc<Waiter>) -> Option<Arc<AtomicBool>> {
+    pub(crate) fn request_offsets_partition(&self, group: &str, waiter: &Arc<Waiter>) -> Option<Arc<AtomicBool>> {
         let is_missing = matches!(self.log.existing_partition(group), Ok(None));
         if !is_missing || !self.timer.has_thread() {
             return None;
         }
-        let is_over = Arc::<AtomicBool>::default();
-        let (waiter, told) = (Arc::clone(waiter), Arc::clone(&is_over));
-        self.preparations.lock().push(Preparation { group: group.to_owned(), waiter, is_over: told });
-        self.look_again_at(self.clock.instant());
-        Some(is_over)
+        let is_done = Arc::<AtomicBool>::default();
+        let (waiter, done_flag) = (Arc::clone(waiter), Arc::clone(&is_done));
+        self.creation_requests.lock().push(PartitionCreationRequest {
+            group: group.to_owned(),
+            waiter,
+            is_done: done_flag,
+        });
+        self.schedule_timer(self.clock.instant());
+        Some(is_done)
     }
 
-    pub(super) fn make_what_is_awaited(&self) {
-        let awaited = std::mem::take(&mut *self.preparations.lock());
-        for preparation in awaited {
-            let _ = self.log.partition(&preparation.group); // on failure, the joining member retries and gets the error
+    pub(super) fn create_requested_partitions(&self) {
+        let requests = std::mem::take(&mut *self.creation_requests.lock());
+        for request in requests {
+            let _ = self.log.partition(&request.group); // on failure, the joining member retries and gets the error
         }
     }
 }

@@ -1,16 +1,20 @@
 //! Offset commits of the engine's own readers.
 
-use super::Coordinator;
+use super::GroupCoordinator;
 use crate::error::Result;
 use crate::group::group::offset_record;
 use crate::group::record::CommittedOffset;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Atomically commits offsets, each with a metadata string, for a group that only the engine uses. These offsets
     /// never expire, and `offset.metadata.max.bytes` does not apply. Durable on return.
-    pub(crate) fn note_progress(&self, group: &str, offsets: &[(TopicPartition, Offset, String)]) -> Result<()> {
-        let recorded = self.write(group, true, |_, now| {
+    pub(crate) fn commit_internal_offsets(
+        &self,
+        group: &str,
+        offsets: &[(TopicPartition, Offset, String)],
+    ) -> Result<()> {
+        let pending_write = self.write(group, true, |_, now| {
             let record = |(partition, offset, text): &(TopicPartition, Offset, String)| {
                 let committed = CommittedOffset {
                     offset: *offset,
@@ -24,24 +28,24 @@ impl Coordinator {
             };
             Ok(offsets.iter().map(record).collect())
         })?;
-        recorded.wait()
+        pending_write.wait()
     }
 
     /// Commits the mirror's offsets, each with a metadata string. They expire like ordinary offsets. An entry with a
     /// topic id is skipped if that topic no longer exists. An entry without one needs no local topic. Durable on
     /// return.
     #[cfg(feature = "kafka")]
-    pub(crate) fn note_places(
+    pub(crate) fn commit_mirror_offsets(
         &self,
         group: &str,
-        places: &[(&TopicPartition, Option<uuid::Uuid>, Offset, &str)],
+        offsets: &[(&TopicPartition, Option<uuid::Uuid>, Offset, &str)],
     ) -> Result<()> {
-        let recorded = self.write(group, true, |_, now| {
+        let pending_write = self.write(group, true, |_, now| {
             // This check runs under the lock. A topic deletion takes the same lock afterwards to delete the topic's
             // offsets.
-            let is_there = |name, id| self.topics.partition(name).is_ok_and(|partition| partition.topic_id() == id);
-            let places = places.iter().filter(|(name, id, ..)| id.is_none_or(|id| is_there(name, id)));
-            let records = places.map(|&(name, id, offset, text)| {
+            let topic_exists = |name, id| self.topics.partition(name).is_ok_and(|partition| partition.topic_id() == id);
+            let offsets = offsets.iter().filter(|(name, id, ..)| id.is_none_or(|id| topic_exists(name, id)));
+            let records = offsets.map(|&(name, id, offset, text)| {
                 let committed = CommittedOffset {
                     offset,
                     leader_epoch: None,
@@ -54,6 +58,6 @@ impl Coordinator {
             });
             Ok(records.collect())
         })?;
-        recorded.wait()
+        pending_write.wait()
     }
 }

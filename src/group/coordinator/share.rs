@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use super::Coordinator;
-use super::administration::unknown;
+use super::GroupCoordinator;
+use super::administration::group_not_found;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::group::{Group, Kind};
+use crate::group::group::{Group, GroupKind};
 use crate::group::record::{CoordinatorRecord, GroupEpoch, ShareGroupRecord, SharedTopic, SharedTopics};
 
 /// The state of a share group that is stored in `__consumer_offsets`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::group) struct ShareGroup {
+pub(in crate::group) struct ShareGroupMetadata {
     epoch: Option<GroupEpoch>,
     topics: Option<SharedTopics>,
     /// The record type and member id of each membership record that a Kafka broker wrote. They are kept only so that
@@ -19,8 +19,8 @@ pub(in crate::group) struct ShareGroup {
     members: BTreeSet<(i16, Option<String>)>,
 }
 
-impl ShareGroup {
-    pub(in crate::group) fn is_unknown(&self) -> bool {
+impl ShareGroupMetadata {
+    pub(in crate::group) fn has_no_records(&self) -> bool {
         self.epoch.is_none() && self.topics.is_none() && self.members.is_empty()
     }
 
@@ -35,7 +35,7 @@ impl ShareGroup {
         let of_member = |(record_type, member_id): &(i16, Option<String>)| ShareGroupRecord::Members {
             record_type: *record_type,
             member_id: member_id.clone(),
-            is_there: false,
+            has_value: false,
         };
         let first = std::iter::once(ShareGroupRecord::Topics(None));
         let records = first.chain(self.members.iter().rev().map(of_member)).chain([ShareGroupRecord::Epoch(None)]);
@@ -45,52 +45,53 @@ impl ShareGroup {
 
 impl Group {
     pub(in crate::group) fn apply_share(&mut self, record: ShareGroupRecord) {
-        if let Kind::Simple = self.kind {
-            self.kind = Kind::Share(Box::default());
+        if let GroupKind::Simple = self.kind {
+            self.kind = GroupKind::Share(Box::default());
         }
-        let Kind::Share(group) = &mut self.kind else { return };
+        let GroupKind::Share(group) = &mut self.kind else { return };
         match record {
             ShareGroupRecord::Epoch(epoch) => group.epoch = epoch,
             ShareGroupRecord::Topics(topics) => group.topics = topics,
-            ShareGroupRecord::Members { record_type, member_id, is_there: true } => {
+            ShareGroupRecord::Members { record_type, member_id, has_value: true } => {
                 group.members.insert((record_type, member_id));
             }
             ShareGroupRecord::Members { record_type, member_id, .. } => {
                 group.members.remove(&(record_type, member_id));
             }
         }
-        if group.is_unknown() {
-            self.kind = Kind::Simple;
+        if group.has_no_records() {
+            self.kind = GroupKind::Simple;
         }
     }
 
     /// Turns a share group into a simple group, when a consumer group's record follows it in the log. Versions without
     /// share groups let consumers use the name of a share group that Kafka had created.
-    pub(in crate::group) fn take_from_share(&mut self) {
-        if let Kind::Share(_) = self.kind {
-            self.kind = Kind::Simple;
+    pub(in crate::group) fn discard_share_group(&mut self) {
+        if let GroupKind::Share(_) = self.kind {
+            self.kind = GroupKind::Simple;
         }
     }
 }
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Reserves `name` for a share group, unless it already is one. Durable on return.
     ///
     /// # Errors
     ///
     /// `InconsistentGroupProtocol` if another kind of group has the name, or an error from the group's offsets
     /// partition.
-    pub(crate) fn begin_share_group(&self, name: &str) -> Result<()> {
-        let recorded = self.write(name, true, |machine, _| match machine.group(name).map(|group| &group.kind) {
-            Some(Kind::Share(_)) => Ok(Vec::new()),
-            None => {
-                let epoch = GroupEpoch { epoch: 1, metadata_hash: 0 };
-                let (group, record) = (name.to_owned(), ShareGroupRecord::Epoch(Some(epoch)));
-                Ok(vec![CoordinatorRecord::ShareGroup { group, record }])
-            }
-            Some(_) => Err(Error::new(ErrorKind::InconsistentGroupProtocol { group: name.to_owned() })),
-        })?;
-        recorded.wait()
+    pub(crate) fn register_share_group(&self, name: &str) -> Result<()> {
+        let pending_write =
+            self.write(name, true, |machine, _| match machine.group(name).map(|group| &group.kind) {
+                Some(GroupKind::Share(_)) => Ok(Vec::new()),
+                None => {
+                    let epoch = GroupEpoch { epoch: 1, metadata_hash: 0 };
+                    let (group, record) = (name.to_owned(), ShareGroupRecord::Epoch(Some(epoch)));
+                    Ok(vec![CoordinatorRecord::ShareGroup { group, record }])
+                }
+                Some(_) => Err(Error::new(ErrorKind::InconsistentGroupProtocol { group: name.to_owned() })),
+            })?;
+        pending_write.wait()
     }
 
     /// Appends the list of partitions for which the share group has state. Does not wait for a sync.
@@ -104,29 +105,30 @@ impl Coordinator {
     pub(crate) fn all_shared_topics(&self) -> Vec<(String, Vec<SharedTopic>)> {
         let state = self.state();
         let topics = |name: String| match &state.machine.group(&name)?.kind {
-            Kind::Share(group) => Some((name, group.shared_topics().to_vec())),
+            GroupKind::Share(group) => Some((name, group.shared_topics().to_vec())),
             _ => None,
         };
         state.machine.names().into_iter().filter_map(topics).collect()
     }
 
     /// Returns whether the records of all groups could be read.
-    pub(crate) fn knows_all_groups(&self) -> bool {
-        self.log.is_whole()
+    pub(crate) fn are_all_groups_loaded(&self) -> bool {
+        self.log.is_fully_loaded()
     }
 
     /// Returns whether `name` is a share group.
     pub(crate) fn is_share_group(&self, name: &str) -> bool {
-        self.state().machine.group(name).is_some_and(|group| matches!(group.kind, Kind::Share(_)))
+        self.state().machine.group(name).is_some_and(|group| matches!(group.kind, GroupKind::Share(_)))
     }
 
     /// Deletes a share group's records, after its share state has been deleted. Durable on return.
     pub(crate) fn delete_share_group(&self, name: &str) -> Result<()> {
-        let recorded = self.write(name, true, |machine, _| match machine.group(name).map(|group| &group.kind) {
-            Some(Kind::Share(group)) => Ok(group.tombstones(name)),
-            _ => Err(unknown(name)),
-        })?;
-        recorded.wait()
+        let pending_write =
+            self.write(name, true, |machine, _| match machine.group(name).map(|group| &group.kind) {
+                Some(GroupKind::Share(group)) => Ok(group.tombstones(name)),
+                _ => Err(group_not_found(name)),
+            })?;
+        pending_write.wait()
     }
 }
 
@@ -134,8 +136,8 @@ impl Coordinator {
 mod tests {
     use super::*;
 
-    fn members(record_type: i16, member_id: Option<&str>, is_there: bool) -> ShareGroupRecord {
-        ShareGroupRecord::Members { record_type, member_id: member_id.map(str::to_owned), is_there }
+    fn members(record_type: i16, member_id: Option<&str>, has_value: bool) -> ShareGroupRecord {
+        ShareGroupRecord::Members { record_type, member_id: member_id.map(str::to_owned), has_value }
     }
 
     /// A Kafka broker fails to load the partition if the tombstones are in another order.
@@ -163,6 +165,6 @@ mod tests {
             let CoordinatorRecord::ShareGroup { record, .. } = record else { continue };
             group.apply_share(record);
         }
-        assert!(group.is_unknown());
+        assert!(group.has_no_state());
     }
 }

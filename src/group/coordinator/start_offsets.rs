@@ -10,7 +10,7 @@
 
 use std::collections::HashSet;
 
-use super::{Coordinator, CoordinatorState};
+use super::{CoordinatorState, GroupCoordinator};
 use crate::client::{OffsetAndMetadata, TopicPattern};
 use crate::group::group::offset_record;
 use crate::group::record::{CommittedOffset, CoordinatorRecord};
@@ -18,35 +18,36 @@ use crate::sync::Arc;
 use crate::topic::{Partition, Topic, is_internal};
 use crate::types::{Timestamp, TopicPartition};
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern, with the topics
     /// version since which the member has subscribed to it. On return, each entry has the earliest such version in the
     /// group.
-    pub(crate) fn share_subscribed(&self, group: &str, wishes: &mut [(Arc<str>, u64)]) {
-        let since = wishes.iter().map(|(_, since)| *since).min();
-        self.state().machine.share_subscribed(group, wishes);
+    pub(crate) fn merge_subscriptions(&self, group: &str, subscriptions: &mut [(Arc<str>, u64)]) {
+        let since = subscriptions.iter().map(|(_, since)| *since).min();
+        self.state().machine.merge_subscriptions(group, subscriptions);
         if since.is_some_and(|since| since < self.topics.version()) {
             // Partitions created since that version were missed, because the coordinator did not know of the
             // subscription yet.
             let is_new = |topic: &&Arc<Topic>| {
-                let last = topic.partitions().last().map(|last| last.came_with());
+                let last = topic.partitions().last().map(|last| last.created_in_version());
                 since < last && !is_internal(topic.name())
             };
-            self.topics.all().iter().filter(is_new).for_each(|topic| self.begin_with(topic));
+            self.topics.all().iter().filter(is_new).for_each(|topic| self.commit_start_offsets(topic));
         }
     }
 
     /// Commits a start placeholder in each partition of `topic` that was created after a group subscribed to it.
     /// Durable on return. A failure is only logged: the subscription is still known in memory until the broker closes.
-    pub(crate) fn begin_with(&self, topic: &Topic) {
-        let (wishes, groups) = {
+    pub(crate) fn commit_start_offsets(&self, topic: &Topic) {
+        let (subscriptions, groups) = {
             let state = self.state();
-            let wishes = state.machine.wishes_for(topic.name());
-            let groups = state.machine.subscribers_of(&wishes);
-            (wishes, groups)
+            let subscriptions = state.machine.subscriptions_matching(topic.name());
+            let groups = state.machine.subscribers_of(&subscriptions);
+            (subscriptions, groups)
         };
-        let begun = self.write_for_each(&groups, |state, group, now| state.beginnings(group, topic, &wishes, now));
-        if let Err(error) = begun {
+        let written = self
+            .write_for_each(&groups, |state, group, now| state.start_offset_records(group, topic, &subscriptions, now));
+        if let Err(error) = written {
             let topic = topic.name();
             tracing::warn!(%topic, "cannot commit offset 0 for the groups that subscribe to new partitions; after a restart they will \
              start at auto.offset.reset: {error}");
@@ -57,49 +58,56 @@ impl Coordinator {
 impl CoordinatorState {
     /// Returns the start placeholders for `group`: one for each partition of `topic` that has no commit and was created
     /// after the group subscribed to one of `subscriptions`.
-    fn beginnings(&self, group: &str, topic: &Topic, wishes: &[String], now: Timestamp) -> Vec<CoordinatorRecord> {
-        let Some(since) = self.machine.subscribed_since(group, wishes) else { return Vec::new() };
-        let underway: HashSet<_> =
-            self.unsettled.keys().filter(|(name, _)| *name == group).map(|(_, key)| key).collect();
+    fn start_offset_records(
+        &self,
+        group: &str,
+        topic: &Topic,
+        subscriptions: &[String],
+        now: Timestamp,
+    ) -> Vec<CoordinatorRecord> {
+        let Some(since) = self.machine.subscribed_since(group, subscriptions) else { return Vec::new() };
+        let pending: HashSet<_> =
+            self.pending_commits.keys().filter(|(name, _)| *name == group).map(|(_, key)| key).collect();
         let topic_id = topic.id().into_bytes();
         let offsets = self.machine.group(group).map(|group| &group.offsets);
         let is_of_this_topic = |committed: &CommittedOffset| committed.topic_id.is_none_or(|id| id == topic_id);
-        let is_open = |name: &&TopicPartition| {
-            !offsets.and_then(|offsets| offsets.get(*name)).is_some_and(is_of_this_topic) && !underway.contains(name)
+        let is_uncommitted = |name: &&TopicPartition| {
+            !offsets.and_then(|offsets| offsets.get(*name)).is_some_and(is_of_this_topic) && !pending.contains(name)
         };
         let committed = CommittedOffset {
             offset: 0,
             leader_epoch: None,
-            metadata: YET_TO_BEGIN.to_owned(),
+            metadata: START_PLACEHOLDER_METADATA.to_owned(),
             commit_timestamp: now,
             expire_timestamp: None,
             topic_id: Some(topic_id),
         };
         // The topic may have been deleted since the previous write. Its offsets are then already deleted, so add no new
         // ones.
-        let is_there = |partition: &&Arc<Partition>| since < partition.came_with() && partition.check_exists().is_ok();
-        let new = topic.partitions().iter().filter(is_there);
-        let open = new.map(|partition| partition.name()).filter(is_open);
-        open.map(|name| offset_record(group, name, Some(committed.clone()))).collect()
+        let is_newer =
+            |partition: &&Arc<Partition>| since < partition.created_in_version() && partition.check_exists().is_ok();
+        let new = topic.partitions().iter().filter(is_newer);
+        let uncommitted = new.map(|partition| partition.name()).filter(is_uncommitted);
+        uncommitted.map(|name| offset_record(group, name, Some(committed.clone()))).collect()
     }
 }
 
 /// Returns whether a commit is only a start placeholder, which means that the group subscribed before the partition was
 /// created.
-pub(crate) fn has_yet_to_begin(committed: &OffsetAndMetadata) -> bool {
-    committed.offset() == 0 && committed.metadata() == YET_TO_BEGIN
+pub(crate) fn is_start_placeholder(committed: &OffsetAndMetadata) -> bool {
+    committed.offset() == 0 && committed.metadata() == START_PLACEHOLDER_METADATA
 }
 
 /// The metadata string that distinguishes a start placeholder from an application's commit. It is stored on disk.
-const YET_TO_BEGIN: &str = "subscribed before the partition came";
+const START_PLACEHOLDER_METADATA: &str = "subscribed before the partition came";
 
 /// Returns whether a subscription entry is a pattern. Patterns start with a backslash, which topic names cannot
 /// contain.
-pub(in crate::group) fn is_pattern(wish: &str) -> bool {
-    wish.starts_with('\\')
+pub(in crate::group) fn is_pattern(subscription: &str) -> bool {
+    subscription.starts_with('\\')
 }
 
 /// Returns whether a subscription entry is a pattern that matches `topic`.
-pub(in crate::group) fn is_pattern_of(wish: &str, topic: &str) -> bool {
-    is_pattern(wish) && TopicPattern::new(wish).is_ok_and(|pattern| pattern.matches(topic))
+pub(in crate::group) fn pattern_matches(subscription: &str, topic: &str) -> bool {
+    is_pattern(subscription) && TopicPattern::new(subscription).is_ok_and(|pattern| pattern.matches(topic))
 }

@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
-use super::{Coordinator, in_their_topics};
+use super::{GroupCoordinator, with_topic_ids};
 use crate::client::OffsetAndMetadata;
 use crate::error::Result;
-use crate::group::event::{MemberIdentity, Refusal};
+use crate::group::event::{GroupError, MemberIdentity};
 use crate::group::modern::BrokerTopics;
 use crate::group::record::CoordinatorRecord;
 use crate::record::ProducerEpoch;
@@ -21,11 +21,11 @@ pub(crate) struct TransactionalCommit<'a> {
     pub(crate) member: Option<MemberIdentity>,
     /// Whether a commit without `member` is accepted while the group has members. Kafka's clients before KIP-447 send
     /// no member id.
-    pub(crate) may_be_nameless: bool,
+    pub(crate) allows_missing_member: bool,
     pub(crate) offsets: &'a [(TopicPartition, OffsetAndMetadata)],
 }
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Returns the partition of `__consumer_offsets` for `group`, creating it if necessary. The caller must not hold a
     /// lock.
     pub(crate) fn offsets_partition(&self, group: &str) -> Result<Arc<Partition>> {
@@ -39,31 +39,31 @@ impl Coordinator {
         producer: ProducerEpoch,
         partition: &Arc<Partition>,
         commit: &TransactionalCommit<'_>,
-    ) -> std::result::Result<Option<Offset>, Refusal> {
-        let TransactionalCommit { group, ref member, may_be_nameless, offsets } = *commit;
+    ) -> std::result::Result<Option<Offset>, GroupError> {
+        let TransactionalCommit { group, ref member, allows_missing_member, offsets } = *commit;
         let (mut state, now) = (self.state(), self.now());
-        let topic_ids = self.find_topics(offsets).map_err(Refusal::Unwritten)?;
+        let topic_ids = self.topic_ids_for(offsets).map_err(GroupError::Unwritten)?;
         let machine = &mut state.machine;
         let records = match machine.commit(group, member.as_ref(), offsets, &BrokerTopics::new(&self.topics), now) {
             // Safe during a rebalance, because the next owner of the partitions waits for the transaction to end.
-            Err(Refusal::RebalanceInProgress) => machine.commit_records(group, offsets, now),
-            Err(Refusal::UnknownMemberId) if member.is_none() && may_be_nameless => {
+            Err(GroupError::RebalanceInProgress) => machine.commit_records(group, offsets, now),
+            Err(GroupError::UnknownMemberId) if member.is_none() && allows_missing_member => {
                 machine.commit_records(group, offsets, now)
             }
             checked => checked,
         };
-        let records = in_their_topics(records?, topic_ids);
-        let (appended, outcome) = self.log.append_for(Some(producer), partition, &records, false);
+        let records = with_topic_ids(records?, topic_ids);
+        let (appended, outcome) = self.log.append_as(Some(producer), partition, &records, false);
         for record in records.into_iter().take(appended.len()) {
-            state.unsettled.pending.add(producer, record);
+            state.pending_commits.transactional.add(producer, record);
         }
-        outcome.map(|()| appended.last().map(|last| last + 1)).map_err(Refusal::Unwritten)
+        outcome.map(|()| appended.last().map(|last| last + 1)).map_err(GroupError::Unwritten)
     }
 
     /// Lowers offsets in resumed transactions that point past `log_end`, like committed offsets. Otherwise the group would skip the
     /// records that replace the lost ones. Durable when it returns. Returns the number of offsets that were lowered.
     pub(in crate::group) fn clamp_pending(&self, log_end: impl Fn(&TopicPartition) -> Option<Offset>) -> Result<usize> {
-        let pending: Vec<_> = self.state().unsettled.pending.records().cloned().collect();
+        let pending: Vec<_> = self.state().pending_commits.transactional.records().cloned().collect();
         let mut count = 0;
         for (producer, mut record) in pending {
             let Some((group, name)) = record.committed_partition() else { continue };
@@ -72,27 +72,27 @@ impl Coordinator {
             let Some(end) = log_end(&name).filter(|end| *end < committed.offset) else { continue };
             committed.offset = end;
             let Ok(partition) = self.log.partition(&group) else { continue }; // corrupt: the group cannot be used
-            self.log.append_for(Some(producer), &partition, std::slice::from_ref(&record), true).1?;
+            self.log.append_as(Some(producer), &partition, std::slice::from_ref(&record), true).1?;
             partition.sync_to(partition.log_end()?)?;
-            self.state().unsettled.pending.add(producer, record);
+            self.state().pending_commits.transactional.add(producer, record);
             count += 1;
         }
         Ok(count)
     }
 
     /// Applies or discards the offsets of a producer's transaction. Called once its markers are durable.
-    pub(crate) fn end_transaction(&self, producer_id: i64, commits: bool) {
+    pub(crate) fn end_transaction(&self, producer_id: i64, is_commit: bool) {
         let (mut state, now) = (self.state(), self.now());
-        for record in state.unsettled.pending.end(producer_id, commits) {
+        for record in state.pending_commits.transactional.end(producer_id, is_commit) {
             state.machine.apply(record, now);
         }
     }
 
     /// Returns the partitions for which `group` has an offset in an open transaction. Call this before reading the
     /// committed offsets, because the transaction may end between the two calls.
-    pub(crate) fn unstable(&self, group: &str) -> HashSet<TopicPartition> {
+    pub(crate) fn unstable_partitions(&self, group: &str) -> HashSet<TopicPartition> {
         let state = self.state();
-        let of_group = state.unsettled.pending.keys().filter(|(name, _)| *name == group);
+        let of_group = state.pending_commits.transactional.keys().filter(|(name, _)| *name == group);
         of_group.map(|(_, partition)| partition.clone()).collect()
     }
 }

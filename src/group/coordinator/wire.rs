@@ -1,15 +1,15 @@
 //! The coordinator operations that the server needs for remote members and admin clients. Unlike in-process members,
 //! remote members supply their own identity and send their own heartbeats.
 
-use super::{Coordinator, in_their_topics};
+use super::{GroupCoordinator, with_topic_ids};
 use crate::client::{OffsetAndMetadata, TopicPattern};
 use crate::group::description::GroupState;
-use crate::group::event::Refusal;
+use crate::group::event::GroupError;
 pub(crate) use crate::group::event::{
-    ConsumerHeartbeat, HeartbeatAnswer, JoinGroup, LeavingMember, MemberIdentity, SyncGroup,
+    ConsumerHeartbeat, ConsumerHeartbeatResponse, JoinGroup, LeavingMember, MemberIdentity, SyncGroup,
 };
-use crate::group::group::{Kind, offset_record};
-use crate::group::member::Call;
+use crate::group::group::{GroupKind, offset_record};
+use crate::group::member::PendingResponse;
 pub(crate) use crate::group::member_memory::MemberMemory;
 use crate::group::modern::BrokerTopics;
 pub(crate) use crate::group::modern::{ConsumerGroupDescription, ConsumerMemberDescription};
@@ -23,26 +23,26 @@ use crate::wait::Waiter;
 const SIZE_MAX: usize = 1000;
 
 /// The membership of a group, in the form of its protocol.
-pub(crate) enum Members {
+pub(crate) enum GroupMembership {
     /// The group has committed offsets but no membership state.
-    Nobody,
+    OffsetsOnly,
     Classic(GroupState, GroupMetadata),
     Modern(ConsumerGroupDescription),
 }
 
-impl Coordinator {
+impl GroupCoordinator {
     /// Handles a remote `JoinGroup` request. `waiter` is woken when the response is ready.
     pub(crate) fn join_remote(
         &self,
         group: &str,
         request: JoinGroup,
         waiter: &Arc<Waiter>,
-    ) -> Result<Arc<Call>, Refusal> {
+    ) -> Result<Arc<PendingResponse>, GroupError> {
         if request.member_id.is_none() {
-            self.check_size(group, &request.fresh_id, request.instance_id.as_deref())?;
+            self.check_size(group, &request.new_member_id, request.instance_id.as_deref())?;
         }
-        self.log.partition(group).map_err(Refusal::Unwritten)?;
-        Ok(self.join(group, Call::new(waiter, None), request))
+        self.log.partition(group).map_err(GroupError::Unwritten)?;
+        Ok(self.join(group, PendingResponse::new(waiter, None), request))
     }
 
     /// Handles a remote `SyncGroup` request. `waiter` is woken when the response is ready.
@@ -51,10 +51,10 @@ impl Coordinator {
         group: &str,
         request: SyncGroup,
         waiter: &Arc<Waiter>,
-    ) -> Result<Arc<Call>, Refusal> {
-        let call = self.sync(group, Call::new(waiter, None), request);
+    ) -> Result<Arc<PendingResponse>, GroupError> {
+        let pending_response = self.sync(group, PendingResponse::new(waiter, None), request);
         // A request that arrives just after the leader's gets its response before the record is durable, so wait.
-        self.settle(group).map(|()| call)
+        self.wait_until_durable(group).map(|()| pending_response)
     }
 
     /// Handles a remote `ConsumerGroupHeartbeat` request (KIP-848). The resulting records are durable on return.
@@ -62,42 +62,42 @@ impl Coordinator {
         &self,
         group: &str,
         request: &ConsumerHeartbeat,
-    ) -> Result<HeartbeatAnswer, Refusal> {
+    ) -> Result<ConsumerHeartbeatResponse, GroupError> {
         if request.member_epoch == 0 {
             self.check_size(group, &request.member_id, request.instance_id.as_deref())?;
         }
         // The pattern is compiled under the coordinator's lock, which blocks all groups.
         if request.pattern.as_deref().is_some_and(TopicPattern::is_large) {
             let reason = r"it is too large: shorten it, or write [a-zA-Z0-9_] for \w".to_owned();
-            return Err(Refusal::InvalidRegularExpression { reason });
+            return Err(GroupError::InvalidRegularExpression { reason });
         }
         self.consumer_heartbeat(group, request)
     }
 
     /// Waits until all records in the group's offsets partition are durable. In-process members do not need this,
     /// because they do not outlive a crash.
-    pub(crate) fn settle(&self, group: &str) -> Result<(), Refusal> {
+    pub(crate) fn wait_until_durable(&self, group: &str) -> Result<(), GroupError> {
         let wait = |partition: Arc<Partition>| PendingWrite::new(Arc::clone(&partition), partition.log_end()?).wait();
         self.log
             .existing_partition(group)
             .and_then(|partition| partition.map_or(Ok(()), wait))
-            .map_err(Refusal::Unwritten)
+            .map_err(GroupError::Unwritten)
     }
 
     /// Fails if the group has reached [`SIZE_MAX`] and the member is new. A returning member does not add to the size.
-    fn check_size(&self, group: &str, member_id: &str, instance_id: Option<&str>) -> Result<(), Refusal> {
+    fn check_size(&self, group: &str, member_id: &str, instance_id: Option<&str>) -> Result<(), GroupError> {
         let member = LeavingMember {
             member_id: instance_id.is_none().then(|| member_id.to_owned()),
             instance_id: instance_id.map(str::to_owned),
         };
-        let size = self.look_at(group, |kind| match kind {
-            Kind::Classic(group) if instance_id.is_some_and(|id| group.has_instance(id)) => 0,
-            Kind::Modern(group) if group.find_member(&member).is_ok() => 0,
-            Kind::Classic(group) => group.size(),
-            Kind::Modern(group) => group.size(),
-            Kind::Simple | Kind::Share(_) => 0,
+        let size = self.with_group_kind(group, |kind| match kind {
+            GroupKind::Classic(group) if instance_id.is_some_and(|id| group.has_instance(id)) => 0,
+            GroupKind::Modern(group) if group.find_member(&member).is_ok() => 0,
+            GroupKind::Classic(group) => group.size(),
+            GroupKind::Modern(group) => group.size(),
+            GroupKind::Simple | GroupKind::Share(_) => 0,
         });
-        if size.unwrap_or(0) < SIZE_MAX { Ok(()) } else { Err(Refusal::GroupMaxSizeReached { limit: SIZE_MAX }) }
+        if size.unwrap_or(0) < SIZE_MAX { Ok(()) } else { Err(GroupError::GroupMaxSizeReached { limit: SIZE_MAX }) }
     }
 
     /// Handles a remote `OffsetCommit` request, and waits until the commit takes effect. A negative generation in
@@ -110,32 +110,33 @@ impl Coordinator {
         group: &str,
         member: &MemberIdentity,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GroupError> {
         let member = Some(member).filter(|member| 0 <= member.generation);
         // A deletion is validated like a commit and written under the same lock, because the partition can change owner
         // right afterwards.
-        let as_commit = |(partition, at): &(TopicPartition, OffsetAndMetadata)| {
-            (partition.clone(), if at.offset() < 0 { OffsetAndMetadata::new(0) } else { at.clone() })
+        let as_commit = |(partition, offset): &(TopicPartition, OffsetAndMetadata)| {
+            (partition.clone(), if offset.offset() < 0 { OffsetAndMetadata::new(0) } else { offset.clone() })
         };
         let (commits, mut checked) = (offsets.iter().map(as_commit).collect::<Vec<_>>(), Ok(()));
         let written = self.write(group, true, |machine, now| {
-            let topic_ids = self.find_topics(&commits)?;
+            let topic_ids = self.topic_ids_for(&commits)?;
             let records = machine.commit(group, member, &commits, &BrokerTopics::new(&self.topics), now);
-            let records =
-                in_their_topics(records.map_err(|refusal| checked = Err(refusal)).unwrap_or_default(), topic_ids);
-            let records = records.into_iter().zip(offsets).map(|(record, (partition, at))| {
-                if at.offset() < 0 { offset_record(group, partition, None) } else { record }
+            let records = with_topic_ids(records.map_err(|error| checked = Err(error)).unwrap_or_default(), topic_ids);
+            let records = records.into_iter().zip(offsets).map(|(record, (partition, offset))| {
+                if offset.offset() < 0 { offset_record(group, partition, None) } else { record }
             });
             Ok(records.collect())
         });
         checked?;
-        written.and_then(|recorded| recorded.wait()).map_err(Refusal::Unwritten)
+        written.and_then(|pending_write| pending_write.wait()).map_err(GroupError::Unwritten)
     }
 
     /// Validates the member of an `OffsetFetch` request. Only KIP-848 groups check it.
-    pub(crate) fn check_fetch(&self, group: &str, member: &MemberIdentity) -> Result<(), Refusal> {
-        let check = |kind: &Kind| if let Kind::Modern(group) = kind { group.check_fetch(Some(member)) } else { Ok(()) };
-        self.look_at(group, check).unwrap_or(Ok(()))
+    pub(crate) fn check_fetch(&self, group: &str, member: &MemberIdentity) -> Result<(), GroupError> {
+        let check = |kind: &GroupKind| {
+            if let GroupKind::Modern(group) = kind { group.check_fetch(Some(member)) } else { Ok(()) }
+        };
+        self.with_group_kind(group, check).unwrap_or(Ok(()))
     }
 
     /// Returns the partitions for which a group has a committed offset, sorted.
@@ -148,24 +149,24 @@ impl Coordinator {
 
     /// Returns Kafka's name for the type of a group, or `None` if the group does not exist.
     pub(crate) fn group_type(&self, group: &str) -> Option<&'static str> {
-        self.look_at(group, |kind| match kind {
-            Kind::Simple | Kind::Classic(_) => "classic",
-            Kind::Modern(_) => "consumer",
-            Kind::Share(_) => "share",
+        self.with_group_kind(group, |kind| match kind {
+            GroupKind::Simple | GroupKind::Classic(_) => "classic",
+            GroupKind::Modern(_) => "consumer",
+            GroupKind::Share(_) => "share",
         })
     }
 
     /// Returns the members of a group, or `None` if it does not exist or is a share group.
-    pub(crate) fn members(&self, group: &str) -> Option<Members> {
-        self.look_at(group, |kind| match kind {
-            Kind::Simple => Some(Members::Nobody),
-            Kind::Classic(group) => Some(Members::Classic(group.state().into(), group.metadata())),
-            Kind::Modern(group) => Some(Members::Modern(group.describe())),
-            Kind::Share(_) => None,
+    pub(crate) fn members(&self, group: &str) -> Option<GroupMembership> {
+        self.with_group_kind(group, |kind| match kind {
+            GroupKind::Simple => Some(GroupMembership::OffsetsOnly),
+            GroupKind::Classic(group) => Some(GroupMembership::Classic(group.state().into(), group.metadata())),
+            GroupKind::Modern(group) => Some(GroupMembership::Modern(group.describe())),
+            GroupKind::Share(_) => None,
         })?
     }
 
-    fn look_at<T>(&self, group: &str, look: impl FnOnce(&Kind) -> T) -> Option<T> {
-        self.state().machine.group(group).map(|group| look(&group.kind))
+    fn with_group_kind<T>(&self, group: &str, inspect: impl FnOnce(&GroupKind) -> T) -> Option<T> {
+        self.state().machine.group(group).map(|group| inspect(&group.kind))
     }
 }

@@ -1,19 +1,19 @@
 //! Validation of KIP-848 heartbeats: the request's fields, the member's identity and epoch, and the group size.
 
 use super::config::ModernConfig;
-use super::draft::Draft;
+use super::draft::GroupDraft;
 use super::group_records::GroupRecords;
-use crate::group::event::{ConsumerHeartbeat, Refusal};
+use crate::group::event::{ConsumerHeartbeat, GroupError};
 use crate::group::record::{ConsumerGroupRecord, MemberAssignment};
 
-impl Draft<'_> {
+impl GroupDraft<'_> {
     /// Validates a heartbeat and the identity of its sender. A static member that rejoins under a new member id takes
     /// over its previous state.
     ///
     /// The checks are in Kafka's order, which determines the error that the member gets.
-    pub(super) fn admit(&mut self, request: &ConsumerHeartbeat) -> Result<(), Refusal> {
-        let config = self.surroundings.config;
-        check_content(request, config)?;
+    pub(super) fn admit(&mut self, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
+        let config = self.context.config;
+        validate_fields(request, config)?;
         let group = self.group();
         let known = group.members.get(&*request.member_id);
         let Some(instance_id) = &request.instance_id else {
@@ -21,46 +21,49 @@ impl Draft<'_> {
             return match known {
                 Some(member) => check_epoch(&member.assignment, request),
                 None if request.member_epoch == 0 => Ok(()),
-                None => Err(Refusal::UnknownMemberId),
+                None => Err(GroupError::UnknownMemberId),
             };
         };
         let Some((holder_id, holder)) = group.static_member(instance_id) else {
             check_size(group, known.is_some(), config)?;
-            return if request.member_epoch == 0 { Ok(()) } else { Err(Refusal::UnknownMemberId) };
+            return if request.member_epoch == 0 { Ok(()) } else { Err(GroupError::UnknownMemberId) };
         };
         if request.member_epoch != 0 {
             return match **holder_id == *request.member_id {
                 true => check_epoch(&holder.assignment, request),
-                false => Err(Refusal::FencedInstanceId),
+                false => Err(GroupError::FencedInstanceId),
             };
         }
         if holder.assignment.epoch.is_some() {
-            return Err(Refusal::UnreleasedInstanceId);
+            return Err(GroupError::UnreleasedInstanceId);
         }
         let holder_id = holder_id.to_string();
-        self.replace(&holder_id, &request.member_id);
+        self.replace_static_member(&holder_id, &request.member_id);
         Ok(())
     }
 
     /// Moves a static member to a new member id. It keeps all its partitions, so no other member is affected.
     ///
     /// Follows Kafka's `GroupMetadataManager.replaceMember`.
-    fn replace(&mut self, old_id: &str, new_id: &str) {
+    fn replace_static_member(&mut self, old_id: &str, new_id: &str) {
         let former = self.group().member(old_id);
         let target = self.group().targets.get(old_id).map(|target| (**target).clone()).unwrap_or_default();
         let assignment = MemberAssignment { epoch: Some(0), previous_epoch: Some(0), ..(*former.assignment).clone() };
-        self.forget(old_id);
+        self.delete_member(old_id);
         let member_id = || new_id.to_owned();
-        self.write(ConsumerGroupRecord::Member { member_id: member_id(), member: Some((*former.description).clone()) });
-        self.write(ConsumerGroupRecord::Target { member_id: member_id(), partitions: Some(target) });
-        self.write(ConsumerGroupRecord::Assignment { member_id: member_id(), assignment: Some(assignment) });
+        self.add_record(ConsumerGroupRecord::Member {
+            member_id: member_id(),
+            member: Some((*former.description).clone()),
+        });
+        self.add_record(ConsumerGroupRecord::Target { member_id: member_id(), partitions: Some(target) });
+        self.add_record(ConsumerGroupRecord::Assignment { member_id: member_id(), assignment: Some(assignment) });
     }
 }
 
 /// Rejects a heartbeat with malformed fields or an unknown assignor.
 ///
 /// Follows Kafka's `GroupCoordinatorService.throwIfConsumerGroupHeartbeatRequestIsInvalid`.
-fn check_content(request: &ConsumerHeartbeat, config: &ModernConfig) -> Result<(), Refusal> {
+fn validate_fields(request: &ConsumerHeartbeat, config: &ModernConfig) -> Result<(), GroupError> {
     let is_blank = |id: &Option<String>| id.as_ref().is_some_and(|id| id.trim().is_empty());
     let has_subscription = request.topics.is_some() || request.pattern.is_some();
     let is_joining = request.member_epoch == 0;
@@ -77,21 +80,21 @@ fn check_content(request: &ConsumerHeartbeat, config: &ModernConfig) -> Result<(
         ),
     ] {
         if is_wrong {
-            return Err(Refusal::InvalidRequest { reason });
+            return Err(GroupError::InvalidRequest { reason });
         }
     }
     match &request.assignor {
         Some(name) if config.assignors.iter().all(|assignor| assignor.name() != name) => {
-            Err(Refusal::UnsupportedAssignor)
+            Err(GroupError::UnsupportedAssignor)
         }
         _ => Ok(()),
     }
 }
 
-fn check_size(group: &GroupRecords, is_known: bool, config: &ModernConfig) -> Result<(), Refusal> {
+fn check_size(group: &GroupRecords, is_known: bool, config: &ModernConfig) -> Result<(), GroupError> {
     match is_known || group.members.len() < config.size_max {
         true => Ok(()),
-        false => Err(Refusal::GroupMaxSizeReached { limit: config.size_max }),
+        false => Err(GroupError::GroupMaxSizeReached { limit: config.size_max }),
     }
 }
 
@@ -99,15 +102,16 @@ fn check_size(group: &GroupRecords, is_known: bool, config: &ModernConfig) -> Re
 /// That is accepted if it owns only partitions that are still assigned to it.
 ///
 /// Follows Kafka's `GroupMetadataManager.throwIfConsumerGroupMemberEpochIsInvalid`.
-fn check_epoch(assignment: &MemberAssignment, request: &ConsumerHeartbeat) -> Result<(), Refusal> {
+fn check_epoch(assignment: &MemberAssignment, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
     let received = Some(request.member_epoch);
     let has_only_assigned = || {
         let owned = request.owned.as_ref();
         owned.is_some_and(|owned| owned.iter().all(|partition| assignment.assigned.contains_key(partition)))
     };
-    let is_late = received < assignment.epoch && received == assignment.previous_epoch && has_only_assigned();
-    match request.member_epoch == 0 || received == assignment.epoch || is_late {
+    let missed_last_response =
+        received < assignment.epoch && received == assignment.previous_epoch && has_only_assigned();
+    match request.member_epoch == 0 || received == assignment.epoch || missed_last_response {
         true => Ok(()),
-        false => Err(Refusal::FencedMemberEpoch),
+        false => Err(GroupError::FencedMemberEpoch),
     }
 }

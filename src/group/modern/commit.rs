@@ -1,7 +1,7 @@
 //! Validation of offset commits and offset fetches in a KIP-848 group.
 
-use super::group_records::{GroupRecords, Member};
-use crate::group::event::{MemberIdentity, Refusal};
+use super::group_records::{ConsumerGroupMember, GroupRecords};
+use crate::group::event::{GroupError, MemberIdentity};
 use crate::group::record::{MemberAssignment, TopicIdPartition};
 
 /// The partitions for which a validated request may commit offsets.
@@ -11,18 +11,18 @@ pub(crate) enum CommitGrant<'g> {
     All,
     /// The member sent an older `epoch`. It may commit the partitions that it has owned continuously since that epoch,
     /// although it has not learned of its new epoch yet (KIP-1251).
-    Since { epoch: i32, assignment: &'g MemberAssignment, refusal: Refusal },
+    OwnedSince { epoch: i32, assignment: &'g MemberAssignment, error: GroupError },
 }
 
 impl CommitGrant<'_> {
     /// Fails unless the grant covers `partition`. `None` stands for a partition whose topic does not exist.
-    pub(crate) fn check(&self, partition: Option<TopicIdPartition>) -> Result<(), Refusal> {
-        let CommitGrant::Since { epoch, assignment, refusal } = self else { return Ok(()) };
+    pub(crate) fn check(&self, partition: Option<TopicIdPartition>) -> Result<(), GroupError> {
+        let CommitGrant::OwnedSince { epoch, assignment, error } = self else { return Ok(()) };
         let assigned_in = partition
             .and_then(|partition| assignment.assigned.get(&partition).or_else(|| assignment.revoking.get(&partition)));
         match assigned_in {
             Some(assigned_in) if assigned_in <= epoch => Ok(()),
-            _ => Err(refusal.clone()),
+            _ => Err(error.clone()),
         }
     }
 }
@@ -34,39 +34,39 @@ impl GroupRecords {
         &self,
         member: Option<&MemberIdentity>,
         is_transactional: bool,
-    ) -> Result<CommitGrant<'_>, Refusal> {
+    ) -> Result<CommitGrant<'_>, GroupError> {
         let has_epoch = member.is_some_and(|member| 0 <= member.generation);
         if !has_epoch && self.members.is_empty() || member.is_none() && is_transactional {
             return Ok(CommitGrant::All);
         }
-        let identity = member.ok_or(Refusal::UnknownMemberId)?;
-        let member = self.members.get(&*identity.member_id).ok_or(Refusal::UnknownMemberId)?;
-        let (named, present) = (Some(identity.generation), member.assignment.epoch);
-        if named == present {
+        let identity = member.ok_or(GroupError::UnknownMemberId)?;
+        let member = self.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
+        let (requested, current) = (Some(identity.generation), member.assignment.epoch);
+        if requested == current {
             Ok(CommitGrant::All)
-        } else if present < named {
-            Err(stale(member))
+        } else if current < requested {
+            Err(stale_epoch_error(member))
         } else {
             let (epoch, assignment) = (identity.generation, &*member.assignment);
-            Ok(CommitGrant::Since { epoch, assignment, refusal: stale(member) })
+            Ok(CommitGrant::OwnedSince { epoch, assignment, error: stale_epoch_error(member) })
         }
     }
 
     /// Validates the sender of an offset fetch. Follows Kafka's `ConsumerGroup.validateOffsetFetch`.
-    pub(super) fn check_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), Refusal> {
+    pub(super) fn check_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
         let Some(identity) = member else { return Ok(()) };
-        let member = self.members.get(&*identity.member_id).ok_or(Refusal::UnknownMemberId)?;
+        let member = self.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
         match member.assignment.epoch == Some(identity.generation) {
             true => Ok(()),
-            false => Err(stale(member)),
+            false => Err(stale_epoch_error(member)),
         }
     }
 }
 
 /// Returns the error for a request with the wrong epoch. It depends on the protocol that the member uses.
-fn stale(member: &Member) -> Refusal {
+fn stale_epoch_error(member: &ConsumerGroupMember) -> GroupError {
     match member.description.classic {
-        Some(_) => Refusal::IllegalGeneration,
-        None => Refusal::StaleMemberEpoch,
+        Some(_) => GroupError::IllegalGeneration,
+        None => GroupError::StaleMemberEpoch,
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::config::ModernConfig;
 use super::group_records::GroupRecords;
 use super::topics_image::TopicsImage;
-use crate::group::event::Now;
+use crate::group::event::EventTime;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
 
 /// A copy-on-write view of a group, together with the records that produce it.
@@ -13,8 +13,8 @@ use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
 /// Each step sees the records of the earlier steps, through the same [`apply`](GroupRecords::apply) that handles them
 /// once they are in the log. The first record clones the group's state, so the real group stays unchanged.
 #[derive(Debug)]
-pub(super) struct Draft<'g> {
-    pub(super) surroundings: Surroundings<'g>,
+pub(super) struct GroupDraft<'g> {
+    pub(super) context: DraftContext<'g>,
     topics_version: Option<u64>,
     name: &'g str,
     group: Cow<'g, GroupRecords>,
@@ -23,21 +23,21 @@ pub(super) struct Draft<'g> {
 
 /// The inputs of a draft other than the group's own state.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Surroundings<'g> {
+pub(super) struct DraftContext<'g> {
     pub(super) config: &'g ModernConfig,
     pub(super) topics: &'g dyn TopicsImage,
-    pub(super) now: Now,
+    pub(super) now: EventTime,
 }
 
-impl<'g> Draft<'g> {
+impl<'g> GroupDraft<'g> {
     /// Starts a draft from the current state of `group`.
     pub(super) fn new(
         name: &'g str,
         group: &'g GroupRecords,
         topics_version: Option<u64>,
-        surroundings: Surroundings<'g>,
+        context: DraftContext<'g>,
     ) -> Self {
-        Draft { surroundings, topics_version, name, group: Cow::Borrowed(group), records: Vec::new() }
+        GroupDraft { context, topics_version, name, group: Cow::Borrowed(group), records: Vec::new() }
     }
 
     /// Returns the group's state with the draft's records applied.
@@ -45,21 +45,21 @@ impl<'g> Draft<'g> {
         &self.group
     }
 
-    pub(super) fn write(&mut self, record: ConsumerGroupRecord) {
+    pub(super) fn add_record(&mut self, record: ConsumerGroupRecord) {
         self.group.to_mut().apply(record.clone());
         self.records.push(CoordinatorRecord::ConsumerGroup { group: self.name.to_owned(), record });
     }
 
     /// Returns whether the group has already been checked against the current version of the topics.
-    pub(super) fn has_seen_topics(&self) -> bool {
-        self.topics_version == Some(self.surroundings.topics.version())
+    pub(super) fn is_topics_version_current(&self) -> bool {
+        self.topics_version == Some(self.context.topics.version())
     }
 
     /// Marks the group as checked against the current version of the topics, unless the draft has records. In that case
     /// the check holds only for the draft, and must be repeated because the records may fail to be written.
-    pub(super) fn note_topics_seen(&mut self) {
+    pub(super) fn mark_topics_checked(&mut self) {
         if self.records.is_empty() {
-            self.topics_version = Some(self.surroundings.topics.version());
+            self.topics_version = Some(self.context.topics.version());
         }
     }
 

@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 use super::commit::CommitGrant;
 use super::config::ModernConfig;
 use super::description::ConsumerGroupDescription;
-use super::draft::{Draft, Surroundings};
+use super::draft::{DraftContext, GroupDraft};
 use super::group_records::{ConsumerGroupState, GroupRecords};
 use super::reconcile::Reconciliation;
-use super::timers::Timers;
+use super::timers::SessionTimers;
 use super::topics_image::TopicsImage;
-use crate::group::event::{ConsumerHeartbeat, HeartbeatAnswer, LeavingMember, MemberIdentity, Now, Refusal};
+use crate::group::event::{
+    ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember, MemberIdentity,
+};
 use crate::group::record::{ConsumerGroupRecord, ConsumerMember, CoordinatorRecord, MemberAssignment, MemberState};
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -26,9 +28,9 @@ pub(crate) struct ModernGroup {
     name: String,
     config: Arc<ModernConfig>,
     pub(super) records: GroupRecords,
-    timers: Timers,
+    timers: SessionTimers,
     /// The time of the latest group epoch record. For an empty group, this is when the last member left.
-    since: Option<Timestamp>,
+    epoch_timestamp: Option<Timestamp>,
     /// The topics version that the group has been checked against. A newer version, or `None` after a restart, triggers
     /// another check.
     topics_version: Option<u64>,
@@ -43,18 +45,18 @@ impl ModernGroup {
             name: name.to_owned(),
             config,
             records: GroupRecords::default(),
-            timers: Timers::default(),
-            since: None,
+            timers: SessionTimers::default(),
+            epoch_timestamp: None,
             topics_version: None,
             next_deadline: None,
         }
     }
 
     /// Applies a record that is in the log.
-    pub(crate) fn apply(&mut self, record: ConsumerGroupRecord, now: Now) {
+    pub(crate) fn apply(&mut self, record: ConsumerGroupRecord, now: EventTime) {
         self.timers.apply(&record, now.instant);
         if let ConsumerGroupRecord::Epoch(Some(_)) = record {
-            self.since = Some(now.timestamp);
+            self.epoch_timestamp = Some(now.timestamp);
         }
         self.records.apply(record);
         self.next_deadline = Some(now.instant); // the record may make follow-up work due immediately
@@ -62,15 +64,15 @@ impl ModernGroup {
 
     /// Restarts all members' timers after the replay. The sessions of members for which `is_gone` returns true expire
     /// immediately.
-    pub(crate) fn begin(&mut self, now: Now, is_gone: impl Fn(&ConsumerMember) -> bool) {
+    pub(crate) fn finish_replay(&mut self, now: EventTime, is_gone: impl Fn(&ConsumerMember) -> bool) {
         self.timers.restart(now.instant, |member_id| is_gone(&self.records.member(member_id).description));
         self.next_deadline = Some(now.instant);
     }
 
     /// Restarts a member's session timer, without processing a full heartbeat.
-    pub(crate) fn note_alive(&mut self, member_id: &str, now: Now) -> Result<(), Refusal> {
+    pub(crate) fn restart_session(&mut self, member_id: &str, now: EventTime) -> Result<(), GroupError> {
         if !self.records.members.contains_key(member_id) {
-            return Err(Refusal::UnknownMemberId);
+            return Err(GroupError::UnknownMemberId);
         }
         self.timers.touch(member_id, now.instant);
         Ok(())
@@ -81,14 +83,14 @@ impl ModernGroup {
         &mut self,
         request: &ConsumerHeartbeat,
         topics: &dyn TopicsImage,
-        now: Now,
-    ) -> Result<(Vec<CoordinatorRecord>, HeartbeatAnswer), Refusal> {
+        now: EventTime,
+    ) -> Result<(Vec<CoordinatorRecord>, ConsumerHeartbeatResponse), GroupError> {
         let mut draft = self.draft(topics, now);
-        let answer = draft.heartbeat(request)?;
+        let response = draft.heartbeat(request)?;
         let (records, topics_version) = draft.finish();
         self.topics_version = topics_version;
         self.timers.touch(&request.member_id, now.instant);
-        Ok((records, answer))
+        Ok((records, response))
     }
 
     /// Returns the records for a member that leaves. With `will_return`, a static member keeps its partitions until its
@@ -98,10 +100,10 @@ impl ModernGroup {
         leaving: &LeavingMember,
         will_return: bool,
         topics: &dyn TopicsImage,
-        now: Now,
-    ) -> Result<Vec<CoordinatorRecord>, Refusal> {
+        now: EventTime,
+    ) -> Result<Vec<CoordinatorRecord>, GroupError> {
         if will_return && leaving.instance_id.is_none() {
-            return Err(Refusal::InvalidRequest {
+            return Err(GroupError::InvalidRequest {
                 reason: "only a member with a group.instance.id can leave temporarily",
             });
         }
@@ -110,17 +112,22 @@ impl ModernGroup {
             return Ok(self.remove(&[member_id], topics, now));
         }
         let mut draft = self.draft(topics, now);
-        draft.send_away(&member_id);
+        draft.leave_temporarily(&member_id);
         Ok(draft.finish().0)
     }
 
     /// Resolves the member id of a member that is to be removed.
-    pub(crate) fn find_member(&self, leaving: &LeavingMember) -> Result<String, Refusal> {
+    pub(crate) fn find_member(&self, leaving: &LeavingMember) -> Result<String, GroupError> {
         self.records.find_member(leaving.member_id.as_deref(), leaving.instance_id.as_deref())
     }
 
     /// Returns the records that remove `member_ids`, which must all be in the group.
-    pub(crate) fn remove(&self, member_ids: &[String], topics: &dyn TopicsImage, now: Now) -> Vec<CoordinatorRecord> {
+    pub(crate) fn remove(
+        &self,
+        member_ids: &[String],
+        topics: &dyn TopicsImage,
+        now: EventTime,
+    ) -> Vec<CoordinatorRecord> {
         let mut draft = self.draft(topics, now);
         draft.remove(member_ids);
         draft.finish().0
@@ -131,18 +138,18 @@ impl ModernGroup {
     /// later call returns them again.
     ///
     /// Kafka instead computes the target assignment during the next heartbeat of any member.
-    pub(crate) fn due(&mut self, topics: &dyn TopicsImage, now: Now) -> Vec<CoordinatorRecord> {
+    pub(crate) fn due_records(&mut self, topics: &dyn TopicsImage, now: EventTime) -> Vec<CoordinatorRecord> {
         let is_early = self.next_deadline.is_none_or(|deadline| now.instant < deadline);
         if is_early && self.topics_version == Some(topics.version()) {
             return Vec::new();
         }
-        let over = self.deadlines(now).filter(|(_, deadline)| *deadline <= now.instant);
-        let mut over: Vec<_> = over.filter_map(|(member_id, _)| member_id.map(str::to_owned)).collect();
-        over.sort_unstable();
+        let expired = self.deadlines(now).filter(|(_, deadline)| *deadline <= now.instant);
+        let mut expired: Vec<_> = expired.filter_map(|(member_id, _)| member_id.map(str::to_owned)).collect();
+        expired.sort_unstable();
         let mut draft = self.draft(topics, now);
-        draft.remove(&over);
-        draft.renew_epoch(false);
-        draft.renew_targets();
+        draft.remove(&expired);
+        draft.maybe_bump_epoch(false);
+        draft.maybe_update_targets();
         let (records, topics_version) = draft.finish();
         self.topics_version = topics_version;
         // An expired deadline stays expired until the records are applied. If they never are, retry after a delay.
@@ -151,7 +158,7 @@ impl ModernGroup {
         records
     }
 
-    /// Returns when to call [`due`](ModernGroup::due) next, unless a topic changes first. This may be earlier than
+    /// Returns when to call [`due_records`](ModernGroup::due_records) next, unless a topic changes first. This may be earlier than
     /// necessary, but never later.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.next_deadline
@@ -159,18 +166,18 @@ impl ModernGroup {
 
     /// Returns the deadline of each member with its id, and with `None` the time at which a pending target assignment
     /// may be computed.
-    pub(super) fn deadlines(&self, now: Now) -> impl Iterator<Item = (Option<&str>, Instant)> {
+    pub(super) fn deadlines(&self, now: EventTime) -> impl Iterator<Item = (Option<&str>, Instant)> {
         let members = self.timers.deadlines(&self.records, self.config.session_timeout);
-        let wait = self.records.wait_for_targets(self.config.assignment_interval, now.timestamp);
+        let wait = self.records.time_until_next_assignment(self.config.assignment_interval, now.timestamp);
         let members = members.map(|(member_id, deadline)| (Some(member_id), deadline));
         members.chain(wait.map(|wait| (None, now.instant + wait)))
     }
 
     /// Returns the members whose next heartbeat would change their epoch or assignment, so that they can be woken
     /// early. Members that are revoking partitions are excluded, because they must first report the revocation.
-    pub(crate) fn members_with_news(&self, topics: &dyn TopicsImage) -> Vec<String> {
+    pub(crate) fn members_to_notify(&self, topics: &dyn TopicsImage) -> Vec<String> {
         let target_epoch = self.records.target_epoch().epoch;
-        let has_news = |member_id: &str, current: &MemberAssignment| {
+        let has_update = |member_id: &str, current: &MemberAssignment| {
             match current.state {
                 MemberState::Stable => return true, // it can always advance to the new epoch
                 MemberState::UnrevokedPartitions if !current.revoking.is_empty() => return false,
@@ -182,7 +189,7 @@ impl ModernGroup {
         };
         let members = self.records.members.iter().map(|(member_id, member)| (member_id, &*member.assignment));
         let waiting = members.filter(|(_, current)| current.epoch.is_some() && !current.is_reconciled_to(target_epoch));
-        waiting.filter(|(member_id, current)| has_news(member_id, current)).map(|(id, _)| id.to_string()).collect()
+        waiting.filter(|(member_id, current)| has_update(member_id, current)).map(|(id, _)| id.to_string()).collect()
     }
 
     /// Validates an offset commit, and returns the partitions that it may cover. `member` is `None` for a commit from
@@ -191,13 +198,13 @@ impl ModernGroup {
         &self,
         member: Option<&MemberIdentity>,
         is_transactional: bool,
-    ) -> Result<CommitGrant<'_>, Refusal> {
+    ) -> Result<CommitGrant<'_>, GroupError> {
         self.records.check_commit(member, is_transactional)
     }
 
     /// Validates an offset fetch. `member` is `None` for a request from outside the group.
     #[allow(dead_code, reason = "only the server validates offset fetches; in-process members skip the check")]
-    pub(crate) fn check_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), Refusal> {
+    pub(crate) fn check_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
         self.records.check_fetch(member)
     }
 
@@ -207,17 +214,19 @@ impl ModernGroup {
     }
 
     /// Returns whether the group has no records, so that it can be dropped.
-    pub(crate) fn is_unknown(&self) -> bool {
-        self.records.is_unknown()
+    pub(crate) fn has_no_records(&self) -> bool {
+        self.records.has_no_records()
     }
 
     /// Returns the bytes of client-supplied data that the group holds for its members.
     #[cfg(feature = "server")]
-    pub(crate) fn said_len(&self) -> usize {
-        let of_member = |said: &ConsumerMember| -> usize {
-            let names =
-                [&said.instance_id, &said.rack_id, &said.pattern].into_iter().flatten().chain([&said.client_id]);
-            names.chain(&said.topics).map(|name| size_of::<String>() + name.len()).sum()
+    pub(crate) fn member_data_len(&self) -> usize {
+        let of_member = |metadata: &ConsumerMember| -> usize {
+            let names = [&metadata.instance_id, &metadata.rack_id, &metadata.pattern]
+                .into_iter()
+                .flatten()
+                .chain([&metadata.client_id]);
+            names.chain(&metadata.topics).map(|name| size_of::<String>() + name.len()).sum()
         };
         self.records.members.iter().map(|(id, member)| id.len() + of_member(&member.description)).sum()
     }
@@ -233,8 +242,8 @@ impl ModernGroup {
     }
 
     /// Returns the time of the last group epoch bump. For an empty group, this is when the last member left.
-    pub(crate) fn since(&self) -> Option<Timestamp> {
-        self.since
+    pub(crate) fn epoch_timestamp(&self) -> Option<Timestamp> {
+        self.epoch_timestamp
     }
 
     pub(crate) fn describe(&self) -> ConsumerGroupDescription {
@@ -248,9 +257,9 @@ impl ModernGroup {
         self.records.tombstones().into_iter().map(in_group).collect()
     }
 
-    fn draft<'g>(&'g self, topics: &'g dyn TopicsImage, now: Now) -> Draft<'g> {
-        let surroundings = Surroundings { config: &self.config, topics, now };
-        Draft::new(&self.name, &self.records, self.topics_version, surroundings)
+    fn draft<'g>(&'g self, topics: &'g dyn TopicsImage, now: EventTime) -> GroupDraft<'g> {
+        let context = DraftContext { config: &self.config, topics, now };
+        GroupDraft::new(&self.name, &self.records, self.topics_version, context)
     }
 }
 

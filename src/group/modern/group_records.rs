@@ -23,7 +23,7 @@ pub(super) struct GroupRecords {
     /// The number of members that subscribe to each topic by name. It avoids scanning all members, which is slow with
     /// many members and topics.
     subscribers: Arc<BTreeMap<Arc<str>, usize>>,
-    pub(super) members: BTreeMap<Arc<str>, Member>,
+    pub(super) members: BTreeMap<Arc<str>, ConsumerGroupMember>,
     /// The target assignment of each member, by member id.
     pub(super) targets: BTreeMap<Arc<str>, Arc<BTreeSet<TopicIdPartition>>>,
     pub(super) patterns: BTreeMap<Arc<str>, Arc<ResolvedPattern>>,
@@ -31,16 +31,16 @@ pub(super) struct GroupRecords {
 
 /// A member of a KIP-848 group.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Member {
+pub(super) struct ConsumerGroupMember {
     /// The member's metadata and subscription.
     pub(super) description: Arc<ConsumerMember>,
     /// The member's current assignment.
     pub(super) assignment: Arc<MemberAssignment>,
 }
 
-impl Member {
+impl ConsumerGroupMember {
     /// Returns whether `other` subscribes to the same topics and pattern.
-    pub(super) fn subscribes_as(&self, other: &Member) -> bool {
+    pub(super) fn has_same_subscription(&self, other: &ConsumerGroupMember) -> bool {
         let (own, other) = (&self.description, &other.description);
         own.topics == other.topics && own.pattern == other.pattern
     }
@@ -65,7 +65,7 @@ impl GroupRecords {
         match record {
             ConsumerGroupRecord::Epoch(epoch) => self.epoch = epoch,
             ConsumerGroupRecord::TargetEpoch(epoch) => self.target_epoch = epoch,
-            ConsumerGroupRecord::PartitionMetadata { is_there } => self.has_partition_metadata = is_there,
+            ConsumerGroupRecord::PartitionMetadata { has_value } => self.has_partition_metadata = has_value,
             ConsumerGroupRecord::Member { member_id, member: Some(description) } => {
                 self.count_subscribers(&self.member(&member_id).description, &description.topics);
                 self.members.entry(member_id.into()).or_default().description = Arc::new(description);
@@ -89,7 +89,7 @@ impl GroupRecords {
     }
 
     /// Returns whether the group has no live records.
-    pub(super) fn is_unknown(&self) -> bool {
+    pub(super) fn has_no_records(&self) -> bool {
         self.epoch.is_none()
             && self.target_epoch.is_none()
             && !self.has_partition_metadata
@@ -127,12 +127,12 @@ impl GroupRecords {
     }
 
     /// Returns a member's state, or the initial state if it is not in the group.
-    pub(super) fn member(&self, member_id: &str) -> Member {
+    pub(super) fn member(&self, member_id: &str) -> ConsumerGroupMember {
         self.members.get(member_id).cloned().unwrap_or_default()
     }
 
     /// Returns the member with this `group.instance.id`, and its member id.
-    pub(super) fn static_member(&self, instance_id: &str) -> Option<(&Arc<str>, &Member)> {
+    pub(super) fn static_member(&self, instance_id: &str) -> Option<(&Arc<str>, &ConsumerGroupMember)> {
         self.members.iter().find(|(_, member)| member.description.instance_id.as_deref() == Some(instance_id))
     }
 
@@ -143,7 +143,7 @@ impl GroupRecords {
     }
 
     /// Returns the topics that the member subscribes to, by name or by pattern.
-    pub(super) fn topics_of<'s>(&'s self, member: &'s Member) -> BTreeSet<&'s str> {
+    pub(super) fn topics_of<'s>(&'s self, member: &'s ConsumerGroupMember) -> BTreeSet<&'s str> {
         let pattern = member.description.pattern.as_deref().and_then(|pattern| self.patterns.get(pattern));
         let matching = pattern.into_iter().flat_map(|resolved| &resolved.topics);
         member.description.topics.iter().chain(matching).map(String::as_str).collect()
@@ -180,7 +180,7 @@ impl GroupRecords {
     }
 
     /// Returns whether a member other than `member_id` owns the partition or is still revoking it.
-    pub(super) fn is_with_other(&self, partition: &TopicIdPartition, member_id: &str) -> bool {
+    pub(super) fn is_owned_by_other(&self, partition: &TopicIdPartition, member_id: &str) -> bool {
         let others = self.members.iter().filter(|(other, _)| ***other != *member_id);
         let mut held = others.map(|(_, member)| &member.assignment);
         held.any(|held| held.assigned.contains_key(partition) || held.revoking.contains_key(partition))
@@ -192,8 +192,8 @@ impl GroupRecords {
     /// Follows Kafka's `ConsumerGroup.computePreferredServerAssignor`, in which hash map order decides ties.
     pub(super) fn assignor<'c>(&self, config: &'c ModernConfig) -> Option<&'c Arc<dyn PartitionAssignor>> {
         let votes = |assignor: &&Arc<dyn PartitionAssignor>| {
-            let asked_for = self.members.values().map(|member| member.description.assignor.as_deref());
-            asked_for.filter(|name| *name == Some(assignor.name())).count()
+            let requested = self.members.values().map(|member| member.description.assignor.as_deref());
+            requested.filter(|name| *name == Some(assignor.name())).count()
         };
         config.assignors.iter().rev().max_by_key(votes) // the last maximum after `rev` is the first in the list
     }

@@ -1,69 +1,69 @@
 //! The processing of a KIP-848 heartbeat.
 
-use super::draft::Draft;
+use super::draft::GroupDraft;
 use super::reconcile::Reconciliation;
 use crate::client::TopicPattern;
-use crate::group::event::{ConsumerHeartbeat, HeartbeatAnswer, Refusal};
+use crate::group::event::{ConsumerHeartbeat, ConsumerHeartbeatResponse, GroupError};
 use crate::group::record::{ConsumerGroupRecord, ConsumerMember};
 
-impl Draft<'_> {
+impl GroupDraft<'_> {
     /// Processes a heartbeat: admits the member, updates its metadata, and advances its assignment toward the target.
     ///
     /// Follows Kafka's `GroupMetadataManager.consumerGroupHeartbeat`.
-    pub(super) fn heartbeat(&mut self, request: &ConsumerHeartbeat) -> Result<HeartbeatAnswer, Refusal> {
+    pub(super) fn heartbeat(&mut self, request: &ConsumerHeartbeat) -> Result<ConsumerHeartbeatResponse, GroupError> {
         self.admit(request)?;
         let former = self.group().member(&request.member_id);
-        let has_subscription_changed = self.describe(request, &former.description)?;
-        self.renew_targets();
+        let has_subscription_changed = self.update_member(request, &former.description)?;
+        self.maybe_update_targets();
         self.reconcile(request, has_subscription_changed)?;
         let assignment = self.group().member(&request.member_id).assignment;
-        let has_news =
+        let sends_assignment =
             request.member_epoch == 0 || request.is_full() || assignment.assigned != former.assignment.assigned;
-        Ok(HeartbeatAnswer {
+        Ok(ConsumerHeartbeatResponse {
             member_epoch: assignment.epoch.unwrap_or_default(),
-            heartbeat_interval: self.surroundings.config.heartbeat_interval,
-            assignment: has_news.then(|| assignment.assigned.keys().copied().collect()),
+            heartbeat_interval: self.context.config.heartbeat_interval,
+            assignment: sends_assignment.then(|| assignment.assigned.keys().copied().collect()),
         })
     }
 
     /// Updates the member's metadata from the request, and bumps the group epoch if necessary. Returns whether the
     /// member's subscription has changed.
-    fn describe(&mut self, request: &ConsumerHeartbeat, former: &ConsumerMember) -> Result<bool, Refusal> {
-        let description = if is_known(former, request) { None } else { Some(merge(former, request)) };
+    fn update_member(&mut self, request: &ConsumerHeartbeat, former: &ConsumerMember) -> Result<bool, GroupError> {
+        let description = if is_metadata_unchanged(former, request) { None } else { Some(merge(former, request)) };
         let Some(description) = description.filter(|description| description != former) else {
-            self.renew_epoch(false);
+            self.maybe_bump_epoch(false);
             return Ok(false);
         };
         let has_pattern_changed = description.pattern != former.pattern;
         if let (true, Some(pattern)) = (has_pattern_changed, &description.pattern) {
-            TopicPattern::new(pattern).map_err(|reason| Refusal::InvalidRegularExpression { reason })?;
+            TopicPattern::new(pattern).map_err(|reason| GroupError::InvalidRegularExpression { reason })?;
         }
         let has_subscription_changed = has_pattern_changed || description.topics != former.topics;
         let former_assignor = self.assignor_name();
         let member_id = request.member_id.clone();
-        self.write(ConsumerGroupRecord::Member { member_id, member: Some(description) });
-        self.renew_epoch(has_subscription_changed || self.assignor_name() != former_assignor);
+        self.add_record(ConsumerGroupRecord::Member { member_id, member: Some(description) });
+        self.maybe_bump_epoch(has_subscription_changed || self.assignor_name() != former_assignor);
         Ok(has_subscription_changed)
     }
 
     fn assignor_name(&self) -> Option<String> {
-        self.group().assignor(self.surroundings.config).map(|assignor| assignor.name().to_owned())
+        self.group().assignor(self.context.config).map(|assignor| assignor.name().to_owned())
     }
 
     /// Advances the member's current assignment one step toward its target.
-    fn reconcile(&mut self, request: &ConsumerHeartbeat, has_subscription_changed: bool) -> Result<(), Refusal> {
+    fn reconcile(&mut self, request: &ConsumerHeartbeat, has_subscription_changed: bool) -> Result<(), GroupError> {
         let group = self.group();
         let current = group.member(&request.member_id).assignment;
         if !has_subscription_changed && current.is_reconciled_to(group.target_epoch().epoch) {
             return Ok(());
         }
-        let topics = self.surroundings.topics;
-        let silent = Reconciliation::new(group, &request.member_id, has_subscription_changed, topics);
-        let reconciliation = Reconciliation { owned: request.owned.as_ref(), ..silent };
+        let topics = self.context.topics;
+        let base = Reconciliation::new(group, &request.member_id, has_subscription_changed, topics);
+        let reconciliation = Reconciliation { owned: request.owned.as_ref(), ..base };
         let next = reconciliation.next(&current)?;
         if next != *current {
             let member_id = request.member_id.clone();
-            self.write(ConsumerGroupRecord::Assignment { member_id, assignment: Some(next) });
+            self.add_record(ConsumerGroupRecord::Assignment { member_id, assignment: Some(next) });
         }
         Ok(())
     }
@@ -71,14 +71,14 @@ impl Draft<'_> {
 
 /// Returns true if the request clearly leaves the member's metadata unchanged. This fast path saves most heartbeats
 /// from cloning the topic list.
-fn is_known(former: &ConsumerMember, request: &ConsumerHeartbeat) -> bool {
-    let is_kept = |new: &Option<String>, known: &Option<String>| new.is_none() || new == known;
+fn is_metadata_unchanged(former: &ConsumerMember, request: &ConsumerHeartbeat) -> bool {
+    let is_unchanged = |new: &Option<String>, known: &Option<String>| new.is_none() || new == known;
     let timeout_ms = timeout_ms(request);
     request.topics.is_none()
         && request.pattern.is_none()
-        && is_kept(&request.instance_id, &former.instance_id)
-        && is_kept(&request.rack_id, &former.rack_id)
-        && is_kept(&request.assignor, &former.assignor)
+        && is_unchanged(&request.instance_id, &former.instance_id)
+        && is_unchanged(&request.rack_id, &former.rack_id)
+        && is_unchanged(&request.assignor, &former.assignor)
         && (timeout_ms.is_none() || timeout_ms == former.rebalance_timeout_ms)
         && (&request.client_id, &request.client_host) == (&former.client_id, &former.client_host)
         && former.classic.is_none()

@@ -10,8 +10,8 @@ use super::topics_image::{TopicImage, TopicsImage};
 /// Follows KIP-1101 and Kafka's `Utils.computeGroupHash`. The hash is stored, so it must match Kafka's bit for bit:
 /// numbers are little-endian, and a string is its UTF-16 code units followed by its length.
 pub(super) fn metadata_hash<'n>(names: impl IntoIterator<Item = &'n str>, topics: &dyn TopicsImage) -> i64 {
-    let there = names.into_iter().filter_map(|name| Some((name, topics.find(name)?)));
-    let hashes: Vec<u8> = there.flat_map(|(name, topic)| topic_hash(name, topic).to_le_bytes()).collect();
+    let existing = names.into_iter().filter_map(|name| Some((name, topics.find(name)?)));
+    let hashes: Vec<u8> = existing.flat_map(|(name, topic)| topic_hash(name, topic).to_le_bytes()).collect();
     if hashes.is_empty() { 0 } else { XxHash3_64::oneshot(&hashes).cast_signed() }
 }
 

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::group_records::GroupRecords;
 use super::topics_image::TopicsImage;
-use crate::group::event::Refusal;
+use crate::group::event::GroupError;
 use crate::group::record::{MemberAssignment, MemberState, TopicIdPartition};
 
 /// The inputs for computing a member's next assignment.
@@ -50,12 +50,12 @@ impl Reconciliation<'_> {
             let target = target.filter(|partition| subscribed.contains(&partition.topic_id)).collect();
             (subscribed, target)
         };
-        let is_with_other = |partition: &&_| {
-            !member.assignment.assigned.contains_key(*partition) && group.is_with_other(partition, member_id)
+        let is_owned_by_other = |partition: &&_| {
+            !member.assignment.assigned.contains_key(*partition) && group.is_owned_by_other(partition, member_id)
         };
         Reconciliation {
             target_epoch,
-            unreleased: target.iter().filter(is_with_other).copied().collect(),
+            unreleased: target.iter().filter(is_owned_by_other).copied().collect(),
             target,
             topics: subscribed,
             has_subscription_changed,
@@ -66,16 +66,16 @@ impl Reconciliation<'_> {
     /// Returns the member's next assignment, which equals `current` if it cannot advance.
     ///
     /// Follows Kafka's `CurrentAssignmentBuilder`.
-    pub(super) fn next(&self, current: &MemberAssignment) -> Result<MemberAssignment, Refusal> {
+    pub(super) fn next(&self, current: &MemberAssignment) -> Result<MemberAssignment, GroupError> {
         let is_at_target = current.epoch == Some(self.target_epoch);
-        let is_waiting_for_itself = match current.state {
+        let stays_in_epoch = match current.state {
             MemberState::Stable => is_at_target,
             MemberState::UnrevokedPartitions => self.owns_any(&current.revoking),
             MemberState::UnreleasedPartitions => false,
             MemberState::Unknown if self.owned.is_some_and(BTreeSet::is_empty) => false,
-            MemberState::Unknown => return Err(Refusal::FencedMemberEpoch),
+            MemberState::Unknown => return Err(GroupError::FencedMemberEpoch),
         };
-        Ok(match is_waiting_for_itself {
+        Ok(match stays_in_epoch {
             false => self.approach_target(current),
             true if self.has_subscription_changed => self.drop_unsubscribed(current),
             true => current.clone(),
@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn unknown_member_state_fences_the_member_until_it_rejoins() {
         let unknown = MemberAssignment { state: MemberState::Unknown, ..member() };
-        assert!(matches!(towards(&[1]).next(&unknown), Err(Refusal::FencedMemberEpoch)));
+        assert!(matches!(towards(&[1]).next(&unknown), Err(GroupError::FencedMemberEpoch)));
         let nothing = BTreeSet::new();
         let next = Reconciliation { owned: Some(&nothing), ..towards(&[1]) }.next(&unknown).unwrap();
         assert_eq!((next.epoch, next.state, next.assigned), (Some(11), MemberState::Stable, map(&[(1, 9)])));

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::draft::Draft;
+use super::draft::GroupDraft;
 use super::group_records::GroupRecords;
-use crate::group::event::Refusal;
+use crate::group::event::GroupError;
 use crate::group::record::{ConsumerGroupRecord, MemberAssignment, TargetEpoch};
 use crate::sync::Arc;
 
@@ -13,27 +13,27 @@ impl GroupRecords {
     /// alone.
     ///
     /// Follows Kafka's `GroupMetadataManager.consumerGroupLeave` and `classicGroupLeaveToConsumerGroup`.
-    pub(super) fn find_member(&self, member_id: Option<&str>, instance_id: Option<&str>) -> Result<String, Refusal> {
+    pub(super) fn find_member(&self, member_id: Option<&str>, instance_id: Option<&str>) -> Result<String, GroupError> {
         let Some(instance_id) = instance_id else {
             let known = member_id.filter(|member_id| self.members.contains_key(*member_id));
-            return known.map(str::to_owned).ok_or(Refusal::UnknownMemberId);
+            return known.map(str::to_owned).ok_or(GroupError::UnknownMemberId);
         };
-        let (holder_id, _) = self.static_member(instance_id).ok_or(Refusal::UnknownMemberId)?;
+        let (holder_id, _) = self.static_member(instance_id).ok_or(GroupError::UnknownMemberId)?;
         match member_id.is_none_or(|member_id| *member_id == **holder_id) {
             true => Ok(holder_id.to_string()),
-            false => Err(Refusal::FencedInstanceId),
+            false => Err(GroupError::FencedInstanceId),
         }
     }
 
     /// Returns tombstones for all records of the group. Follows Kafka's `ConsumerGroup.createGroupTombstoneRecords`.
     pub(super) fn tombstones(&self) -> Vec<ConsumerGroupRecord> {
         let member_ids: BTreeSet<_> = self.members.keys().chain(self.targets.keys()).collect();
-        let forget_pattern =
+        let pattern_tombstone =
             |pattern: &Arc<str>| ConsumerGroupRecord::Pattern { pattern: pattern.to_string(), topics: None };
         let mut records: Vec<_> = member_ids.into_iter().flat_map(|member_id| member_tombstones(member_id)).collect();
-        records.extend(self.patterns.keys().map(forget_pattern));
+        records.extend(self.patterns.keys().map(pattern_tombstone));
         if self.has_partition_metadata {
-            records.push(ConsumerGroupRecord::PartitionMetadata { is_there: false });
+            records.push(ConsumerGroupRecord::PartitionMetadata { has_value: false });
         }
         // The group epoch is deleted last, because the group exists for as long as that record does.
         records.extend([ConsumerGroupRecord::TargetEpoch(None), ConsumerGroupRecord::Epoch(None)]);
@@ -41,36 +41,36 @@ impl GroupRecords {
     }
 }
 
-impl Draft<'_> {
+impl GroupDraft<'_> {
     /// Removes members and bumps the group epoch. Follows Kafka's `GroupMetadataManager.consumerGroupFenceMembers`.
     pub(super) fn remove(&mut self, member_ids: &[String]) {
         if member_ids.is_empty() {
             return;
         }
-        member_ids.iter().for_each(|member_id| self.forget(member_id));
-        self.renew_epoch(true);
+        member_ids.iter().for_each(|member_id| self.delete_member(member_id));
+        self.maybe_bump_epoch(true);
         if self.group().members.is_empty() {
             // Clear the target's timestamp, so that the next member need not wait for the assignment interval.
             let epoch = TargetEpoch { epoch: self.group().epoch(), timestamp: None };
-            self.write(ConsumerGroupRecord::TargetEpoch(Some(epoch)));
+            self.add_record(ConsumerGroupRecord::TargetEpoch(Some(epoch)));
         }
     }
 
     /// Marks a static member as having left temporarily. It keeps its partitions until its session expires.
     ///
     /// Follows Kafka's `GroupMetadataManager.consumerGroupStaticMemberGroupLeave`.
-    pub(super) fn send_away(&mut self, member_id: &str) {
+    pub(super) fn leave_temporarily(&mut self, member_id: &str) {
         let mut assignment = MemberAssignment::clone(&self.group().member(member_id).assignment);
         assignment.epoch = None;
         assignment.revoking.clear();
         assignment.assigned.values_mut().for_each(|epoch| *epoch = 0);
         let member_id = member_id.to_owned();
-        self.write(ConsumerGroupRecord::Assignment { member_id, assignment: Some(assignment) });
+        self.add_record(ConsumerGroupRecord::Assignment { member_id, assignment: Some(assignment) });
     }
 
     /// Adds tombstones for all records of a member.
-    pub(super) fn forget(&mut self, member_id: &str) {
-        member_tombstones(member_id).into_iter().for_each(|record| self.write(record));
+    pub(super) fn delete_member(&mut self, member_id: &str) {
+        member_tombstones(member_id).into_iter().for_each(|record| self.add_record(record));
     }
 }
 

@@ -2,31 +2,31 @@
 
 use std::collections::BTreeSet;
 
-use super::draft::Draft;
+use super::draft::GroupDraft;
 use super::metadata_hash::metadata_hash;
 use crate::client::TopicPattern;
 use crate::group::record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern};
 
-impl Draft<'_> {
+impl GroupDraft<'_> {
     /// Bumps the group epoch if `has_changed` is true, or if the subscribed topics have changed.
     ///
     /// Follows Kafka's `GroupMetadataManager.updateSubscriptionMetadata`.
-    pub(super) fn renew_epoch(&mut self, has_changed: bool) {
-        let topics = self.surroundings.topics;
-        let is_current = self.has_seen_topics();
+    pub(super) fn maybe_bump_epoch(&mut self, has_changed: bool) {
+        let topics = self.context.topics;
+        let is_current = self.is_topics_version_current();
         if !has_changed && is_current {
             return;
         }
         let have_patterns_changed = self.resolve_patterns(is_current);
         let metadata_hash = metadata_hash(self.group().topics(), topics);
         if !has_changed && !have_patterns_changed && metadata_hash == self.group().metadata_hash() {
-            self.note_topics_seen();
+            self.mark_topics_checked();
             return;
         }
         let epoch = GroupEpoch { epoch: self.group().epoch() + 1, metadata_hash };
-        self.write(ConsumerGroupRecord::Epoch(Some(epoch)));
+        self.add_record(ConsumerGroupRecord::Epoch(Some(epoch)));
         if self.group().has_partition_metadata {
-            self.write(ConsumerGroupRecord::PartitionMetadata { is_there: false });
+            self.add_record(ConsumerGroupRecord::PartitionMetadata { has_value: false });
         }
     }
 
@@ -38,13 +38,13 @@ impl Draft<'_> {
     /// the result.
     fn resolve_patterns(&mut self, are_current: bool) -> bool {
         let descriptions = self.group().members.values().map(|member| &member.description);
-        let wanted: BTreeSet<String> = descriptions.filter_map(|description| description.pattern.clone()).collect();
+        let in_use: BTreeSet<String> = descriptions.filter_map(|description| description.pattern.clone()).collect();
         let known: Vec<_> = self.group().patterns.keys().map(|pattern| pattern.to_string()).collect();
-        for pattern in known.into_iter().filter(|pattern| !wanted.contains(pattern)) {
-            self.write(ConsumerGroupRecord::Pattern { pattern, topics: None });
+        for pattern in known.into_iter().filter(|pattern| !in_use.contains(pattern)) {
+            self.add_record(ConsumerGroupRecord::Pattern { pattern, topics: None });
         }
         let mut has_changed = false;
-        for pattern in wanted {
+        for pattern in in_use {
             let known = self.group().patterns.get(&*pattern);
             if known.is_some() && are_current {
                 continue;
@@ -52,21 +52,21 @@ impl Draft<'_> {
             let resolved = self.resolve(&pattern);
             if known.is_none_or(|known| known.topics != resolved.topics) {
                 has_changed = true;
-                self.write(ConsumerGroupRecord::Pattern { pattern, topics: Some(resolved) });
+                self.add_record(ConsumerGroupRecord::Pattern { pattern, topics: Some(resolved) });
             }
         }
         has_changed
     }
 
     fn resolve(&self, pattern: &str) -> ResolvedPattern {
-        let topics = self.surroundings.topics;
+        let topics = self.context.topics;
         // An invalid pattern can only come from records that another coordinator wrote. It matches no topic.
         let pattern = TopicPattern::new(pattern).ok();
         let matches = |name: &&str| pattern.as_ref().is_some_and(|pattern| pattern.matches(name));
         ResolvedPattern {
             topics: topics.names().iter().map(|name| &**name).filter(matches).map(str::to_owned).collect(),
             version: topics.version().cast_signed(),
-            timestamp: self.surroundings.now.timestamp,
+            timestamp: self.context.now.timestamp,
         }
     }
 }

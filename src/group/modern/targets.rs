@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::draft::Draft;
-use super::group_records::{GroupRecords, Member};
+use super::draft::GroupDraft;
+use super::group_records::{ConsumerGroupMember, GroupRecords};
 use super::topics_image::{TopicImage, TopicsImage};
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::group::record::{ConsumerGroupRecord, TargetEpoch, TopicIdPartition};
@@ -18,7 +18,7 @@ impl GroupRecords {
     ///
     /// Follows KIP-1263 and Kafka's `GroupMetadataManager.canComputeNextTargetAssignment`. If the wall clock was set
     /// back, there is no wait.
-    pub(super) fn wait_for_targets(&self, interval: Duration, now: Timestamp) -> Option<Duration> {
+    pub(super) fn time_until_next_assignment(&self, interval: Duration, now: Timestamp) -> Option<Duration> {
         let last = self.target_epoch();
         if self.members.is_empty() || self.epoch() <= last.epoch {
             return None;
@@ -28,33 +28,33 @@ impl GroupRecords {
     }
 }
 
-impl Draft<'_> {
+impl GroupDraft<'_> {
     /// Computes a new target assignment if the current one belongs to an older group epoch and the assignment interval
     /// has passed.
     ///
     /// Follows Kafka's `TargetAssignmentBuilder`.
-    pub(super) fn renew_targets(&mut self) {
-        let (config, now) = (self.surroundings.config, self.surroundings.now.timestamp);
-        if self.group().wait_for_targets(config.assignment_interval, now) != Some(Duration::ZERO) {
+    pub(super) fn maybe_update_targets(&mut self) {
+        let (config, now) = (self.context.config, self.context.now.timestamp);
+        if self.group().time_until_next_assignment(config.assignment_interval, now) != Some(Duration::ZERO) {
             return;
         }
         let Some(assignor) = self.group().assignor(config) else { return };
         for (member_id, partitions) in self.assign(&**assignor) {
-            self.write(ConsumerGroupRecord::Target { member_id, partitions: Some(partitions) });
+            self.add_record(ConsumerGroupRecord::Target { member_id, partitions: Some(partitions) });
         }
         let timestamp = Some(now).filter(|now| 0 < *now);
         let epoch = TargetEpoch { epoch: self.group().epoch(), timestamp };
-        self.write(ConsumerGroupRecord::TargetEpoch(Some(epoch)));
+        self.add_record(ConsumerGroupRecord::TargetEpoch(Some(epoch)));
     }
 
     /// Runs the assignor. Returns the members whose target changes, each with its new target.
     fn assign(&self, assignor: &dyn PartitionAssignor) -> Vec<(String, BTreeSet<TopicIdPartition>)> {
         let group = self.group();
-        let topics = SubscribedTopics::new(group, self.surroundings.topics);
+        let topics = SubscribedTopics::new(group, self.context.topics);
         // Most members have the same subscription, so reuse the previous member's topic list.
-        let (mut last, mut names): (Option<&Member>, Vec<Arc<str>>) = Default::default();
+        let (mut last, mut names): (Option<&ConsumerGroupMember>, Vec<Arc<str>>) = Default::default();
         let members = group.members.iter().map(|(member_id, member)| {
-            if last.replace(member).is_none_or(|last| !last.subscribes_as(member)) {
+            if last.replace(member).is_none_or(|last| !last.has_same_subscription(member)) {
                 names = group.topics_of(member).into_iter().map(Arc::from).collect();
             }
             let target = group.targets.get(member_id).map(|target| &**target);
@@ -94,7 +94,7 @@ impl SubscribedTopics {
     fn subscription(
         &self,
         member_id: &str,
-        member: &Member,
+        member: &ConsumerGroupMember,
         topics: Vec<Arc<str>>,
         target: Option<&BTreeSet<TopicIdPartition>>,
     ) -> MemberSubscription {

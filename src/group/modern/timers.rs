@@ -9,24 +9,24 @@ use crate::group::record::{ConsumerGroupRecord, MemberState};
 /// For each member, the time of its last heartbeat and the start of its pending revocation. These times are not stored,
 /// so all timers start again after a restart.
 #[derive(Debug, Default)]
-pub(super) struct Timers {
+pub(super) struct SessionTimers {
     members: HashMap<String, MemberTimer>,
 }
 
 #[derive(Debug)]
 struct MemberTimer {
-    heard_at: Instant,
+    last_heartbeat: Instant,
     /// Whether the member is known to be dead, so that its session expires immediately.
     is_gone: bool,
     /// The time at which the member was asked to revoke partitions that it still owns.
     revoking_since: Option<Instant>,
 }
 
-impl Timers {
+impl SessionTimers {
     /// Restarts a member's session timer.
     pub(super) fn touch(&mut self, member_id: &str, now: Instant) {
         if let Some(timer) = self.members.get_mut(member_id) {
-            timer.heard_at = now;
+            timer.last_heartbeat = now;
         }
     }
 
@@ -34,7 +34,7 @@ impl Timers {
     pub(super) fn restart(&mut self, now: Instant, is_gone: impl Fn(&str) -> bool) {
         for (member_id, timer) in &mut self.members {
             let revoking_since = timer.revoking_since.map(|_| now);
-            *timer = MemberTimer { heard_at: now, is_gone: is_gone(member_id), revoking_since };
+            *timer = MemberTimer { last_heartbeat: now, is_gone: is_gone(member_id), revoking_since };
         }
     }
 
@@ -52,7 +52,7 @@ impl Timers {
     }
 
     fn timer(&mut self, member_id: &str, now: Instant) -> &mut MemberTimer {
-        let timer = MemberTimer { heard_at: now, is_gone: false, revoking_since: None };
+        let timer = MemberTimer { last_heartbeat: now, is_gone: false, revoking_since: None };
         self.members.entry(member_id.to_owned()).or_insert(timer)
     }
 
@@ -63,7 +63,7 @@ impl Timers {
         session_timeout: Duration,
     ) -> impl Iterator<Item = (&'t str, Instant)> {
         self.members.iter().map(move |(member_id, timer)| {
-            let session_end = timer.heard_at + if timer.is_gone { Duration::ZERO } else { session_timeout };
+            let session_end = timer.last_heartbeat + if timer.is_gone { Duration::ZERO } else { session_timeout };
             let revocation_end = timer.revoking_since.map(|since| since + group.rebalance_timeout(member_id));
             (&**member_id, revocation_end.map_or(session_end, |end| end.min(session_end)))
         })

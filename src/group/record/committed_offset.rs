@@ -87,7 +87,7 @@ pub(super) const NO_TOPIC_ID: [u8; 16] = [0; 16];
 
 #[cfg(test)]
 mod tests {
-    use super::super::error::MalformedOffsets;
+    use super::super::error::RecordDecodeError;
     use super::*;
     use crate::group::record::tests::samples::*;
 
@@ -135,7 +135,7 @@ mod tests {
         let v4 = CommittedOffset { leader_epoch: Some(7), ..committed() };
         assert_eq!(decoded(COMMIT_KEY, &zeros), Ok(commit_of(Some(v4.clone()))));
         let short = format!("{stem} 01 00 02 00 00");
-        let malformed = MalformedOffsets::Value(Malformed::BadLength { len: 2 });
+        let malformed = RecordDecodeError::Value(Malformed::BadLength { len: 2 });
         assert_eq!(decoded(COMMIT_KEY, &short), Err(malformed));
         let unknown_tag = format!("{stem} 01 05 02 ab cd");
         assert_eq!(decoded(COMMIT_KEY, &unknown_tag), Ok(commit_of(Some(v4))));

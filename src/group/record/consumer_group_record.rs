@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::consumer_member::{ConsumerMember, decode_topics, encode_topics, topics_len_max};
-use super::error::{MalformedOffsets, Unwritable};
+use super::error::{RecordDecodeError, RecordEncodeError};
 use super::member_assignment::{MemberAssignment, TopicIdPartition, decode_target, encode_target};
-use super::value::{Versions, decode_value};
+use super::value::{ValueVersions, decode_value};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::types::Timestamp;
 
@@ -16,7 +16,7 @@ pub(crate) enum ConsumerGroupRecord {
     Epoch(Option<GroupEpoch>),
     /// The group's topic metadata, as Kafka stored it before version 4.1. The value is not decoded, and only tombstones
     /// are written.
-    PartitionMetadata { is_there: bool },
+    PartitionMetadata { has_value: bool },
     /// A member's metadata and subscription.
     Member { member_id: String, member: Option<ConsumerMember> },
     /// The epoch and time of the target assignment.
@@ -66,13 +66,13 @@ impl ConsumerGroupRecord {
         record_type: i16,
         key: Reader<'_>,
         value: Option<&[u8]>,
-    ) -> Result<(String, Self), MalformedOffsets> {
-        let (group, name) = decode_key(record_type, key).map_err(MalformedOffsets::Key)?;
+    ) -> Result<(String, Self), RecordDecodeError> {
+        let (group, name) = decode_key(record_type, key).map_err(RecordDecodeError::Key)?;
         let record = match record_type {
             EPOCH => ConsumerGroupRecord::Epoch(decode_value(record_type, VERSIONS, value, GroupEpoch::decode)?),
             PARTITION_METADATA => {
-                let is_there = value.is_some();
-                ConsumerGroupRecord::PartitionMetadata { is_there }
+                let has_value = value.is_some();
+                ConsumerGroupRecord::PartitionMetadata { has_value }
             }
             MEMBER => {
                 let member = decode_value(record_type, VERSIONS, value, ConsumerMember::decode)?;
@@ -114,12 +114,12 @@ impl ConsumerGroupRecord {
     }
 
     /// Encodes the value. Returns false for a tombstone.
-    pub(super) fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, Unwritable> {
+    pub(super) fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, RecordEncodeError> {
         let written = match self {
             ConsumerGroupRecord::Epoch(epoch) => encode_value(epoch.as_ref(), GroupEpoch::encode, value),
-            ConsumerGroupRecord::PartitionMetadata { is_there: false } => Ok(false),
-            ConsumerGroupRecord::PartitionMetadata { is_there: true } => {
-                return Err(Unwritable::Skipped { record_type: PARTITION_METADATA });
+            ConsumerGroupRecord::PartitionMetadata { has_value: false } => Ok(false),
+            ConsumerGroupRecord::PartitionMetadata { has_value: true } => {
+                return Err(RecordEncodeError::Skipped { record_type: PARTITION_METADATA });
             }
             ConsumerGroupRecord::Member { member, .. } => encode_value(member.as_ref(), ConsumerMember::encode, value),
             ConsumerGroupRecord::TargetEpoch(epoch) => encode_value(epoch.as_ref(), TargetEpoch::encode, value),
@@ -254,7 +254,7 @@ const ASSIGNMENT: i16 = 8;
 const PATTERN: i16 = 16;
 
 /// All these record types have only version 0.
-const VERSIONS: Versions = Versions { newest: 0, flexible_since: 0 };
+const VERSIONS: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
 
 /// An upper bound on the encoded size of one partition with its epoch, which is reached if it is the only one of its
 /// topic.

@@ -85,7 +85,7 @@ impl ConsumerMember {
         let protocols = self.classic.iter().flat_map(|classic| &classic.protocols);
         strings.map(String::len).sum::<usize>()
             + topics_len_max(&self.topics)
-            + protocols.map(|(name, metadata)| LEN_LEN_MAX + name.len() + metadata.len()).sum::<usize>()
+            + protocols.map(|(name, metadata)| FRAMING_LEN_MAX + name.len() + metadata.len()).sum::<usize>()
     }
 }
 
@@ -138,11 +138,11 @@ pub(super) fn encode_topics(topics: &BTreeSet<String>, writer: &mut Writer<'_>) 
 
 /// Returns an upper bound on the size that [`encode_topics`] writes.
 pub(super) fn topics_len_max(topics: &BTreeSet<String>) -> usize {
-    topics.iter().map(|topic| LEN_LEN_MAX + topic.len()).sum()
+    topics.iter().map(|topic| FRAMING_LEN_MAX + topic.len()).sum()
 }
 
 /// An upper bound on the bytes for the length prefixes and tags of a small struct.
-const LEN_LEN_MAX: usize = 10;
+const FRAMING_LEN_MAX: usize = 10;
 
 /// The tag of the classic member metadata.
 const CLASSIC_TAG: u32 = 0;

@@ -2,10 +2,10 @@
 
 use super::committed_offset::CommittedOffset;
 use super::consumer_group_record::ConsumerGroupRecord;
-use super::error::{MalformedOffsets, Unwritable};
+use super::error::{RecordDecodeError, RecordEncodeError};
 use super::group_metadata::GroupMetadata;
 use super::share_group_record::ShareGroupRecord;
-use super::value::{Versions, decode_value};
+use super::value::{ValueVersions, decode_value};
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::types::TopicPartition;
 
@@ -41,17 +41,17 @@ impl CoordinatorRecord {
     ///
     /// Fails on malformed or trailing bytes, and on a value of an unknown version. A record of an unknown type is not
     /// an error: it decodes as [`Skipped`](CoordinatorRecord::Skipped), whatever its bytes.
-    pub(crate) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Self, MalformedOffsets> {
+    pub(crate) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Self, RecordDecodeError> {
         let mut reader = Reader::new(key);
-        let record_type = reader.i16().map_err(MalformedOffsets::Key)?;
+        let record_type = reader.i16().map_err(RecordDecodeError::Key)?;
         match record_type {
             OLD_OFFSET_COMMIT | OFFSET_COMMIT => {
-                let (group, topic, partition) = offset_commit_key(reader).map_err(MalformedOffsets::Key)?;
+                let (group, topic, partition) = offset_commit_key(reader).map_err(RecordDecodeError::Key)?;
                 let committed = decode_value(record_type, VERSIONS, value, CommittedOffset::decode)?;
                 Ok(CoordinatorRecord::OffsetCommit { group, topic, partition, committed })
             }
             GROUP_METADATA => {
-                let group = group_metadata_key(reader).map_err(MalformedOffsets::Key)?;
+                let group = group_metadata_key(reader).map_err(RecordDecodeError::Key)?;
                 let metadata = decode_value(record_type, VERSIONS, value, GroupMetadata::decode)?;
                 Ok(CoordinatorRecord::GroupMetadata { group, metadata })
             }
@@ -72,8 +72,8 @@ impl CoordinatorRecord {
     ///
     /// # Errors
     ///
-    /// [`Unwritable`]. Both buffers are then unchanged.
-    pub(crate) fn encode(&self, key: &mut Vec<u8>, value: &mut Vec<u8>) -> Result<bool, Unwritable> {
+    /// [`RecordEncodeError`]. Both buffers are then unchanged.
+    pub(crate) fn encode(&self, key: &mut Vec<u8>, value: &mut Vec<u8>) -> Result<bool, RecordEncodeError> {
         let (key_len, value_len) = (key.len(), value.len());
         let encoded = self.encode_key(key).and_then(|()| self.encode_value(value));
         if encoded.is_err() {
@@ -111,7 +111,7 @@ impl CoordinatorRecord {
         }
     }
 
-    fn encode_key(&self, key: &mut Vec<u8>) -> Result<(), Unwritable> {
+    fn encode_key(&self, key: &mut Vec<u8>) -> Result<(), RecordEncodeError> {
         let mut writer = Writer::new(key, Encoding::Classic);
         match self {
             CoordinatorRecord::OffsetCommit { group, topic, partition, .. } => {
@@ -127,13 +127,13 @@ impl CoordinatorRecord {
             CoordinatorRecord::ConsumerGroup { group, record } => record.encode_key(group, &mut writer)?,
             CoordinatorRecord::ShareGroup { group, record } => record.encode_key(group, &mut writer)?,
             CoordinatorRecord::Skipped { record_type } => {
-                return Err(Unwritable::Skipped { record_type: *record_type });
+                return Err(RecordEncodeError::Skipped { record_type: *record_type });
             }
         }
         Ok(())
     }
 
-    fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, Unwritable> {
+    fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, RecordEncodeError> {
         match self {
             CoordinatorRecord::OffsetCommit { committed: Some(committed), .. } => committed.encode(value)?,
             CoordinatorRecord::GroupMetadata { metadata: Some(metadata), .. } => metadata.encode(value)?,
@@ -163,4 +163,4 @@ const OFFSET_COMMIT: i16 = 1;
 const GROUP_METADATA: i16 = 2;
 
 /// The versions of offset commit values and of group metadata values.
-const VERSIONS: Versions = Versions { newest: 4, flexible_since: 4 };
+const VERSIONS: ValueVersions = ValueVersions { newest: 4, flexible_since: 4 };

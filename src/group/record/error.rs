@@ -7,7 +7,7 @@ use crate::primitive::{Malformed, TooLong};
 
 /// The reason why a record of `__consumer_offsets` cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MalformedOffsets {
+pub(crate) enum RecordDecodeError {
     /// The key is malformed.
     Key(Malformed),
     /// The value is malformed.
@@ -16,42 +16,44 @@ pub(crate) enum MalformedOffsets {
     UnknownVersion { record_type: i16, version: i16 },
 }
 
-impl fmt::Display for MalformedOffsets {
+impl fmt::Display for RecordDecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            MalformedOffsets::Key(cause) => write!(f, "the key of an offsets record has {cause}"),
-            MalformedOffsets::Value(cause) => write!(f, "the value of an offsets record has {cause}"),
-            MalformedOffsets::UnknownVersion { record_type, version } => {
+            RecordDecodeError::Key(cause) => write!(f, "the key of an offsets record has {cause}"),
+            RecordDecodeError::Value(cause) => write!(f, "the value of an offsets record has {cause}"),
+            RecordDecodeError::UnknownVersion { record_type, version } => {
                 write!(f, "an offsets record of type {record_type} has a value of unknown version {version}")
             }
         }
     }
 }
 
-impl StdError for MalformedOffsets {}
+impl StdError for RecordDecodeError {}
 
 /// The reason why a record of `__consumer_offsets` cannot be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unwritable {
+pub(crate) enum RecordEncodeError {
     /// A string, such as the group's id, is too long for the format.
     TooLong(TooLong),
     /// The record's content was skipped during decoding, so it is unknown. See [`CoordinatorRecord::Skipped`].
     Skipped { record_type: i16 },
 }
 
-impl From<TooLong> for Unwritable {
+impl From<TooLong> for RecordEncodeError {
     fn from(cause: TooLong) -> Self {
-        Unwritable::TooLong(cause)
+        RecordEncodeError::TooLong(cause)
     }
 }
 
-impl fmt::Display for Unwritable {
+impl fmt::Display for RecordEncodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unwritable::TooLong(cause) => write!(f, "an offsets record cannot hold {cause}"),
-            Unwritable::Skipped { record_type } => write!(f, "offsets records of type {record_type} cannot be encoded"),
+            RecordEncodeError::TooLong(cause) => write!(f, "an offsets record cannot hold {cause}"),
+            RecordEncodeError::Skipped { record_type } => {
+                write!(f, "offsets records of type {record_type} cannot be encoded")
+            }
         }
     }
 }
 
-impl StdError for Unwritable {}
+impl StdError for RecordEncodeError {}

@@ -84,7 +84,7 @@ impl MemberAssignment {
         // Records from before KIP-1251 have no epoch for each partition. The member epoch is used instead.
         let default_epoch = epoch.max(0);
         let assignment = MemberAssignment {
-            epoch: (epoch != AWAY).then_some(epoch),
+            epoch: (epoch != STATIC_LEAVE_EPOCH).then_some(epoch),
             previous_epoch: reader.optional_i32()?,
             state: MemberState::from_code(reader.i8()?),
             assigned: decode_partitions(reader, default_epoch)?,
@@ -95,7 +95,7 @@ impl MemberAssignment {
     }
 
     pub(super) fn encode(&self, writer: &mut Writer<'_>) -> Result<(), TooLong> {
-        writer.i32(self.epoch.unwrap_or(AWAY));
+        writer.i32(self.epoch.unwrap_or(STATIC_LEAVE_EPOCH));
         writer.optional_i32(self.previous_epoch);
         writer.i8(self.state.code());
         for partitions in [&self.assigned, &self.revoking] {
@@ -184,7 +184,7 @@ fn encode_numbers(numbers: &[i32], writer: &mut Writer<'_>) -> Result<(), TooLon
 }
 
 /// Kafka's member epoch for a static member that has left temporarily.
-const AWAY: i32 = -2;
+const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// The tag of the epochs in which partitions were assigned (KIP-1251).
 const EPOCHS_TAG: u32 = 0;

@@ -4,8 +4,8 @@
 use uuid::Uuid;
 
 use super::consumer_group_record::GroupEpoch;
-use super::error::{MalformedOffsets, Unwritable};
-use super::value::{Versions, decode_value};
+use super::error::{RecordDecodeError, RecordEncodeError};
+use super::value::{ValueVersions, decode_value};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 
 /// One record of a share group. A value of `None` is a tombstone.
@@ -17,7 +17,7 @@ pub(crate) enum ShareGroupRecord {
     Topics(Option<SharedTopics>),
     /// A membership record that Kafka's coordinator wrote. The value is not decoded, and only tombstones are written.
     /// Kafka cannot load a partition in which a group was deleted without these tombstones.
-    Members { record_type: i16, member_id: Option<String>, is_there: bool },
+    Members { record_type: i16, member_id: Option<String>, has_value: bool },
 }
 
 /// The topics for which a share group has state.
@@ -49,15 +49,15 @@ impl ShareGroupRecord {
         record_type: i16,
         mut key: Reader<'_>,
         value: Option<&[u8]>,
-    ) -> Result<(String, Self), MalformedOffsets> {
-        let group = key.string().map_err(MalformedOffsets::Key)?.to_owned();
+    ) -> Result<(String, Self), RecordDecodeError> {
+        let group = key.string().map_err(RecordDecodeError::Key)?.to_owned();
         let has_member = [MEMBER, TARGET, ASSIGNMENT].contains(&record_type);
-        let member_id = if has_member { Some(key.string().map_err(MalformedOffsets::Key)?.to_owned()) } else { None };
-        key.end().map_err(MalformedOffsets::Key)?;
+        let member_id = if has_member { Some(key.string().map_err(RecordDecodeError::Key)?.to_owned()) } else { None };
+        key.end().map_err(RecordDecodeError::Key)?;
         let record = match record_type {
             EPOCH => ShareGroupRecord::Epoch(decode_value(record_type, VERSIONS, value, decode_epoch)?),
             TOPICS => ShareGroupRecord::Topics(decode_value(record_type, VERSIONS, value, SharedTopics::decode)?),
-            _ => ShareGroupRecord::Members { record_type, member_id, is_there: value.is_some() },
+            _ => ShareGroupRecord::Members { record_type, member_id, has_value: value.is_some() },
         };
         Ok((group, record))
     }
@@ -74,14 +74,14 @@ impl ShareGroupRecord {
     }
 
     /// Encodes the value. Returns false for a tombstone.
-    pub(super) fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, Unwritable> {
+    pub(super) fn encode_value(&self, value: &mut Vec<u8>) -> Result<bool, RecordEncodeError> {
         let mut writer = Writer::new(value, Encoding::Flexible);
         match self {
             ShareGroupRecord::Epoch(None)
             | ShareGroupRecord::Topics(None)
-            | ShareGroupRecord::Members { is_there: false, .. } => return Ok(false),
+            | ShareGroupRecord::Members { has_value: false, .. } => return Ok(false),
             ShareGroupRecord::Members { record_type, .. } => {
-                return Err(Unwritable::Skipped { record_type: *record_type });
+                return Err(RecordEncodeError::Skipped { record_type: *record_type });
             }
             ShareGroupRecord::Epoch(Some(epoch)) => {
                 writer.i16(VERSIONS.newest);
@@ -171,7 +171,7 @@ const ASSIGNMENT: i16 = 14;
 pub(super) const TOPICS: i16 = 15;
 
 /// The epoch and topics values both have only version 0.
-const VERSIONS: Versions = Versions { newest: 0, flexible_since: 0 };
+const VERSIONS: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
 
 #[cfg(test)]
 mod tests {

@@ -12,9 +12,9 @@ use crate::broker::Broker;
 use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
 use crate::consumer::Consumer;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kafka::admin::Admin;
-use crate::kafka::failure::Failure;
-use crate::kafka::threads::{Alarms, Worker};
+use crate::kafka::admin::ClusterAdmin;
+use crate::kafka::failure::ClusterFailure;
+use crate::kafka::threads::{TimerThread, WorkerThread};
 use crate::producer::Producer;
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
@@ -40,7 +40,7 @@ use crate::topic::{TopicDescription, check_topic_name};
 ///
 /// Clones share one connection. Producers and consumers keep working after the `Cluster` is dropped.
 #[derive(Clone, Debug)]
-pub struct Cluster(Arc<Connection>);
+pub struct Cluster(Arc<ClusterConnection>);
 
 /// The address of a Kafka cluster and the client settings for connecting to it.
 ///
@@ -54,17 +54,17 @@ pub struct Cluster(Arc<Connection>);
 pub struct ClusterConfig(Vec<(String, String)>);
 
 /// The state shared by a `Cluster` and all of its producers and consumers.
-pub(super) struct Connection {
+pub(super) struct ClusterConnection {
     properties: Vec<(String, String)>,
-    pub(super) admin: Arc<Admin>,
+    pub(super) admin: Arc<ClusterAdmin>,
     /// Held while a thread reads records through the admin client's consumer, which needs exclusive use.
-    pub(super) reading: Mutex<()>,
-    pub(super) questions: Worker,
-    pub(super) alarms: Alarms,
+    pub(super) admin_consumer_lock: Mutex<()>,
+    pub(super) metadata_worker: WorkerThread,
+    pub(super) timer_thread: TimerThread,
     closed: AtomicBool,
 }
 
-impl fmt::Debug for Connection {
+impl fmt::Debug for ClusterConnection {
     /// Omits the properties, which may contain passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connection").field("closed", &self.closed).finish_non_exhaustive()
@@ -108,14 +108,14 @@ impl Cluster {
     pub fn connect(config: impl Into<ClusterConfig>) -> Result<Self> {
         let ClusterConfig(properties) = config.into();
         crate::kafka::admin::check_addresses(&properties)?;
-        let admin = Admin::connect(&properties).map_err(Failure::into_error)?;
-        admin.topics().map_err(Failure::into_error)?;
-        Ok(Cluster(Arc::new(Connection {
+        let admin = ClusterAdmin::connect(&properties).map_err(ClusterFailure::into_error)?;
+        admin.topics().map_err(ClusterFailure::into_error)?;
+        Ok(Cluster(Arc::new(ClusterConnection {
             properties,
             admin: Arc::new(admin),
-            reading: Mutex::default(),
-            questions: Worker::start("thalweg-kafka-ask")?,
-            alarms: Alarms::start()?,
+            admin_consumer_lock: Mutex::default(),
+            metadata_worker: WorkerThread::start("thalweg-kafka-ask")?,
+            timer_thread: TimerThread::start()?,
             closed: AtomicBool::new(false),
         })))
     }
@@ -129,7 +129,7 @@ impl Cluster {
         config.check()?;
         self.0.check_open()?;
         let writer = KafkaWriter::new(Arc::clone(&self.0), &config)?;
-        Ok(Producer::remote(config, Box::new(writer)))
+        Ok(Producer::for_cluster(config, Box::new(writer)))
     }
 
     /// Creates a consumer that reads from the cluster. See [`Broker::consumer`].
@@ -143,7 +143,7 @@ impl Cluster {
         self.0.check_open()?;
         let waiter = Arc::default();
         let reader = KafkaReader::new(Arc::clone(&self.0), &config, &waiter)?;
-        Ok(Consumer::remote(config, Arc::new(reader), waiter))
+        Ok(Consumer::for_cluster(config, Arc::new(reader), waiter))
     }
 
     /// Creates a topic on the cluster, with the cluster's default replication factor. See [`Broker::create_topic`].
@@ -159,7 +159,7 @@ impl Cluster {
     pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
         self.0.check_open()?;
         check_topic_name(name)?;
-        if self.0.admin.create(name, partitions, &config).map_err(Failure::into_error)? {
+        if self.0.admin.create(name, partitions, &config).map_err(ClusterFailure::into_error)? {
             return Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config));
         }
         Err(Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() }))
@@ -173,10 +173,10 @@ impl Cluster {
     /// request fails.
     pub fn topic(&self, name: &str) -> Result<TopicDescription> {
         self.0.check_open()?;
-        let Some(partitions) = self.0.admin.partitions(name).map_err(Failure::into_error)? else {
+        let Some(partitions) = self.0.admin.partition_count(name).map_err(ClusterFailure::into_error)? else {
             return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }));
         };
-        let config = self.0.admin.topic_config(name).map_err(Failure::into_error)?;
+        let config = self.0.admin.topic_config(name).map_err(ClusterFailure::into_error)?;
         Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config))
     }
 
@@ -187,7 +187,7 @@ impl Cluster {
     /// The same as for [`topic`](Cluster::topic).
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         self.topic(name)?;
-        self.0.admin.delete(name).map_err(Failure::into_error)
+        self.0.admin.delete(name).map_err(ClusterFailure::into_error)
     }
 
     /// Closes the connection. Its producers then accept no more records, and its consumers return
@@ -202,7 +202,7 @@ impl Cluster {
     }
 }
 
-impl Connection {
+impl ClusterConnection {
     pub(super) fn check_open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
@@ -211,19 +211,19 @@ impl Connection {
     ///
     /// Each entry of `names` is a thalweg key, its librdkafka key, and the minimum value that librdkafka accepts. These
     /// settings are copied from `own`, and the cluster's properties then override them.
-    pub(super) fn client(&self, own: &[(&'static str, String)], names: &[(&str, &str, u64)]) -> ClientConfig {
-        let mut client = ClientConfig::new();
-        for (key, name, least) in names {
+    pub(super) fn client_config(&self, own: &[(&'static str, String)], names: &[(&str, &str, u64)]) -> ClientConfig {
+        let mut client_config = ClientConfig::new();
+        for (key, name, minimum) in names {
             let Some((_, value)) = own.iter().find(|(own, value)| own == key && !value.is_empty()) else { continue };
             match value.parse::<u64>() {
-                Ok(number) if number < *least => client.set(*name, least.to_string()),
-                _ => client.set(*name, value),
+                Ok(number) if number < *minimum => client_config.set(*name, minimum.to_string()),
+                _ => client_config.set(*name, value),
             };
         }
         for (key, value) in &self.properties {
-            client.set(key, value);
+            client_config.set(key, value);
         }
-        client
+        client_config
     }
 }
 

@@ -17,22 +17,22 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 use rdkafka::types::RDKafkaRespErr;
 use uuid::Uuid;
 
-use super::cluster::{Connection, NoSchemas};
-use crate::client::{ClusterMember, OffsetAndMetadata};
+use super::cluster::{ClusterConnection, NoSchemas};
+use crate::client::{ClusterGroupMetadata, OffsetAndMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
-use crate::consumer::{Reader, Received, StillValid, Taken};
+use crate::consumer::{ClientEvent, CommitValidityCheck, ConsumerTransport, ReceivedRecord};
 use crate::error::{Error, ErrorKind, Result};
-use crate::kafka::admin::ANSWER_MAX;
+use crate::kafka::admin::REQUEST_TIMEOUT;
 use crate::kafka::corruption::is_unreadable;
-use crate::kafka::error_mapping::{general_error, group_error, is_moving};
-use crate::kafka::failure::{Failure, cluster_error, wrong};
-use crate::kafka::threads::{Worker, ask_until};
+use crate::kafka::error_mapping::{general_error, group_error, is_leader_change};
+use crate::kafka::failure::{ClusterFailure, cluster_error, config_failure};
+use crate::kafka::threads::{WorkerThread, retry_until};
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::topic::{TopicDescription, check_topic_name};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
-use crate::wait::{Deadlines, Outcome, Waiter};
+use crate::wait::{Deadlines, OneShot, Waiter};
 
 /// Consumer settings passed to librdkafka: thalweg's key, librdkafka's key, and the minimum value that librdkafka
 /// accepts.
@@ -57,61 +57,61 @@ const SETTINGS: &[(&str, &str, u64)] = &[
 ];
 
 /// Poll timeout while waiting for partitions to be revoked.
-const STEP: Duration = Duration::from_millis(10);
+const REVOKE_POLL_TIMEOUT: Duration = Duration::from_millis(10);
 
 pub(super) struct KafkaReader {
-    client: Arc<BaseConsumer<Events>>,
-    connection: Arc<Connection>,
+    client: Arc<BaseConsumer<RebalanceContext>>,
+    connection: Arc<ClusterConnection>,
     /// Runs offset commits in order, whether or not the application polls.
-    commits: Worker,
+    commits: WorkerThread,
     group: Arc<str>,
 }
 
 /// The librdkafka consumer context, which queues the rebalance events that arrive during a poll.
 #[derive(Default)]
-struct Events {
+struct RebalanceContext {
     /// Rebalance events that the application has not seen yet: the partitions, and `true` if assigned or `false` if
     /// revoked.
-    waiting: Mutex<VecDeque<(Vec<TopicPartition>, bool)>>,
+    rebalance_events: Mutex<VecDeque<(Vec<TopicPartition>, bool)>>,
     /// The rebalance that awaits acknowledgement, if any: `true` for an assignment, `false` for a revocation.
-    asked: Mutex<Option<bool>>,
+    pending_rebalance: Mutex<Option<bool>>,
     /// Whether the application is subscribed. If not, rebalances are acknowledged immediately, because librdkafka
     /// defers an unsubscribe during a rebalance and fetches nothing while one is pending.
-    is_member: AtomicBool,
+    is_subscribed: AtomicBool,
     /// Number of log and error callbacks so far. A poll that runs one returns `None`, even if more events are queued.
-    reports: AtomicU64,
+    callback_count: AtomicU64,
 }
 
-impl ClientContext for Events {
+impl ClientContext for RebalanceContext {
     fn log(&self, level: RDKafkaLogLevel, _: &str, text: &str) {
-        self.reports.fetch_add(1, Ordering::Relaxed);
+        self.callback_count.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(?level, "librdkafka: {text}");
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        self.reports.fetch_add(1, Ordering::Relaxed);
+        self.callback_count.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(%error, "librdkafka: {reason}");
     }
 }
 
-impl ConsumerContext for Events {
-    fn rebalance(&self, client: &BaseConsumer<Self>, what: RDKafkaRespErr, list: &mut TopicPartitionList) {
-        let comes = what == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS;
-        *self.asked.lock() = Some(comes);
-        if !self.is_member.load(Ordering::Acquire) {
-            self.refuse(client);
-            return self.waiting.lock().push_back((Vec::new(), true)); // makes the consumer restore its manual assignment
+impl ConsumerContext for RebalanceContext {
+    fn rebalance(&self, client: &BaseConsumer<Self>, event: RDKafkaRespErr, list: &mut TopicPartitionList) {
+        let is_assignment = event == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS;
+        *self.pending_rebalance.lock() = Some(is_assignment);
+        if !self.is_subscribed.load(Ordering::Acquire) {
+            self.decline_rebalance(client);
+            return self.rebalance_events.lock().push_back((Vec::new(), true)); // makes the consumer restore its manual assignment
         }
         let names = list.elements().iter().map(|part| TopicPartition::new(part.topic(), part.partition())).collect();
-        self.waiting.lock().push_back((names, comes));
+        self.rebalance_events.lock().push_back((names, is_assignment));
     }
 }
 
-impl Events {
+impl RebalanceContext {
     /// Acknowledges the pending rebalance, if any, without taking any partitions.
-    fn refuse(&self, client: &BaseConsumer<Self>) {
-        let Some(comes) = self.asked.lock().take() else { return };
-        let _ = match (client.rebalance_protocol(), comes) {
+    fn decline_rebalance(&self, client: &BaseConsumer<Self>) {
+        let Some(is_assignment) = self.pending_rebalance.lock().take() else { return };
+        let _ = match (client.rebalance_protocol(), is_assignment) {
             (RebalanceProtocol::Cooperative, true) => client.incremental_assign(&TopicPartitionList::new()),
             (RebalanceProtocol::Cooperative, false) => {
                 client.assignment().and_then(|all| client.incremental_unassign(&all))
@@ -123,8 +123,12 @@ impl Events {
 }
 
 impl KafkaReader {
-    pub(super) fn new(connection: Arc<Connection>, config: &ConsumerConfig, waiter: &Arc<Waiter>) -> Result<Self> {
-        let mut client = connection.client(&config.to_properties(), SETTINGS);
+    pub(super) fn new(
+        connection: Arc<ClusterConnection>,
+        config: &ConsumerConfig,
+        waiter: &Arc<Waiter>,
+    ) -> Result<Self> {
+        let mut client = connection.client_config(&config.to_properties(), SETTINGS);
         if config.get_group_protocol() == GroupProtocol::Classic {
             client.set("partition.assignment.strategy", assignors(config)?);
             let time = config.get_max_poll_interval().max(config.get_session_timeout()); // librdkafka's minimum
@@ -136,16 +140,21 @@ impl KafkaReader {
         if config.get_group_id().is_none() {
             client.set("group.id", "thalweg"); // a placeholder: this consumer never joins or commits
         }
-        let made = BaseConsumer::from_config_and_context(&client, Events::default());
-        let mut client = made.map_err(|error| wrong(error).into_error())?;
+        let created = BaseConsumer::from_config_and_context(&client, RebalanceContext::default());
+        let mut client = created.map_err(|error| config_failure(error).into_error())?;
         let waiter = Arc::clone(waiter);
-        client.set_nonempty_callback(move || waiter.wake_among_others());
+        client.set_nonempty_callback(move || waiter.wake_catching_panic());
         let group = config.get_group_id().unwrap_or_default().into();
-        Ok(KafkaReader { client: Arc::new(client), connection, commits: Worker::start("thalweg-kafka-commit")?, group })
+        Ok(KafkaReader {
+            client: Arc::new(client),
+            connection,
+            commits: WorkerThread::start("thalweg-kafka-commit")?,
+            group,
+        })
     }
 
-    fn failed(&self, what: &str, error: &KafkaError) -> Error {
-        group_error(what, &self.group, error)
+    fn map_error(&self, operation: &str, error: &KafkaError) -> Error {
+        group_error(operation, &self.group, error)
     }
 
     fn is_cooperative(&self) -> bool {
@@ -157,30 +166,30 @@ impl KafkaReader {
     }
 
     /// Polls until `is_done` reports that all partitions are revoked, or the request timeout expires.
-    fn settle(&self, is_done: impl Fn() -> bool) {
-        let until = SystemClock.instant() + ANSWER_MAX;
+    fn poll_until(&self, is_done: impl Fn() -> bool) {
+        let until = SystemClock.instant() + REQUEST_TIMEOUT;
         while !is_done() && SystemClock.instant() < until {
-            let _ = self.client.poll(STEP); // runs the rebalance callback
+            let _ = self.client.poll(REVOKE_POLL_TIMEOUT); // runs the rebalance callback
         }
-        let _ = self.client.poll(STEP); // a leaving member gets a revocation even if it has no partitions
+        let _ = self.client.poll(REVOKE_POLL_TIMEOUT); // a leaving member gets a revocation even if it has no partitions
     }
 
     /// Converts an error from librdkafka into the result of a poll. Returns `None` for the many errors that librdkafka
     /// retries by itself.
-    fn judge(&self, error: &KafkaError) -> Option<Taken> {
+    fn classify_poll_error(&self, error: &KafkaError) -> Option<ClientEvent> {
         use RDKafkaErrorCode::{
             AutoOffsetReset, GroupAuthorizationFailed, GroupMaxSizeReached, InconsistentGroupProtocol,
             InvalidSessionTimeout, OffsetOutOfRange, SaslAuthenticationFailed, TopicAuthorizationFailed,
             UnreleasedInstanceId, UnsupportedAssignor,
         };
         if matches!(error, KafkaError::MessageConsumptionFatal(_)) {
-            return Some(Taken::Ended(self.failed("read", error)));
+            return Some(ClientEvent::Fatal(self.map_error("read", error)));
         }
         if is_unreadable(error) {
-            return Some(Taken::Unreadable(self.failed("read", error)));
+            return Some(ClientEvent::Unreadable(self.map_error("read", error)));
         }
         match error.rdkafka_error_code() {
-            Some(AutoOffsetReset | OffsetOutOfRange) => Some(Taken::OutOfRange),
+            Some(AutoOffsetReset | OffsetOutOfRange) => Some(ClientEvent::OutOfRange),
             Some(
                 GroupAuthorizationFailed
                 | GroupMaxSizeReached
@@ -190,7 +199,7 @@ impl KafkaReader {
                 | TopicAuthorizationFailed
                 | UnreleasedInstanceId
                 | UnsupportedAssignor,
-            ) => Some(Taken::Failed(self.failed("read", error))),
+            ) => Some(ClientEvent::Failed(self.map_error("read", error))),
             _ => {
                 tracing::debug!("librdkafka will retry after a consumer error: {error}");
                 None
@@ -226,7 +235,9 @@ fn list<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Result<
     Ok(all)
 }
 
-fn list_at<'a>(partitions: impl IntoIterator<Item = &'a (TopicPartition, Offset)>) -> Result<TopicPartitionList> {
+fn partition_offset_list<'a>(
+    partitions: impl IntoIterator<Item = &'a (TopicPartition, Offset)>,
+) -> Result<TopicPartitionList> {
     let mut all = TopicPartitionList::new();
     for (name, offset) in partitions {
         check_topic_name(name.topic())?;
@@ -238,12 +249,12 @@ fn list_at<'a>(partitions: impl IntoIterator<Item = &'a (TopicPartition, Offset)
 
 /// Passes a message to the `record` callback. The headers are `None` if a header name is not UTF-8, which makes the
 /// rdkafka crate panic.
-fn show(message: &BorrowedMessage<'_>, record: &mut dyn FnMut(Received<'_>)) {
+fn deliver_message(message: &BorrowedMessage<'_>, record: &mut dyn FnMut(ReceivedRecord<'_>)) {
     let headers = catch_unwind(AssertUnwindSafe(|| {
         let headers = message.headers().into_iter().flat_map(|headers| headers.iter());
         headers.map(|header| (header.key, header.value)).collect()
     }));
-    record(Received {
+    record(ReceivedRecord {
         topic: message.topic(),
         partition: message.partition(),
         offset: message.offset(),
@@ -254,127 +265,128 @@ fn show(message: &BorrowedMessage<'_>, record: &mut dyn FnMut(Received<'_>)) {
     });
 }
 
-impl Reader for KafkaReader {
+impl ConsumerTransport for KafkaReader {
     fn subscribe(&self, topics: &[Arc<str>]) -> Result<()> {
         topics.iter().try_for_each(|name| check_topic_name(name))?;
         let names: Vec<&str> = topics.iter().map(|name| &**name).collect();
-        self.client.subscribe(&names).map_err(|error| self.failed("subscribe", &error))?;
-        self.client.context().is_member.store(true, Ordering::Release);
+        self.client.subscribe(&names).map_err(|error| self.map_error("subscribe", &error))?;
+        self.client.context().is_subscribed.store(true, Ordering::Release);
         Ok(())
     }
 
     fn unsubscribe(&self) -> Result<()> {
         let (events, count) =
             (self.client.context(), |list: KafkaResult<TopicPartitionList>| list.map_or(0, |list| list.count()));
-        events.refuse(&self.client);
-        if events.is_member.swap(false, Ordering::AcqRel) {
+        events.decline_rebalance(&self.client);
+        if events.is_subscribed.swap(false, Ordering::AcqRel) {
             self.client.unsubscribe();
-            self.settle(|| count(self.client.subscription()) == 0 && self.assigned().count() == 0);
+            self.poll_until(|| count(self.client.subscription()) == 0 && self.assigned().count() == 0);
         }
-        events.waiting.lock().clear();
+        events.rebalance_events.lock().clear();
         let left = self.assigned();
         let done = match left.count() {
             0 => Ok(()),
             _ if self.is_cooperative() => self.client.incremental_unassign(&left),
             _ => self.client.unassign(),
         };
-        done.map_err(|error| self.failed("unassign partitions", &error))
+        done.map_err(|error| self.map_error("unassign partitions", &error))
     }
 
     /// Stops accepting partitions. librdkafka leaves the group when the client is dropped, unless the member is static.
-    fn end(&self) {
+    fn shut_down(&self) {
         let events = self.client.context();
-        events.is_member.store(false, Ordering::Release);
-        events.refuse(&self.client);
+        events.is_subscribed.store(false, Ordering::Release);
+        events.decline_rebalance(&self.client);
     }
 
-    fn event(&self) -> Option<Taken> {
-        let (partitions, comes) = self.client.context().waiting.lock().pop_front()?;
-        Some(match comes {
-            true => Taken::Assigned(partitions),
-            false => Taken::Revoked(partitions, self.client.assignment_lost()),
+    fn pending_rebalance(&self) -> Option<ClientEvent> {
+        let (partitions, is_assignment) = self.client.context().rebalance_events.lock().pop_front()?;
+        Some(match is_assignment {
+            true => ClientEvent::Assigned(partitions),
+            false => ClientEvent::Revoked(partitions, self.client.assignment_lost()),
         })
     }
 
-    fn read(
+    fn fetch_from(
         &self,
         all: &[(TopicPartition, Offset)],
         new: &[(TopicPartition, Offset)],
         is_by_group: bool,
     ) -> Result<()> {
         let assigned = self.assigned();
-        let is_there =
+        let is_assigned =
             |(name, _): &&(TopicPartition, Offset)| assigned.find_partition(name.topic(), name.partition()).is_some();
-        let (moved, fresh): (Vec<_>, Vec<_>) = new.iter().partition(is_there);
-        let is_asked = self.client.context().asked.lock().take_if(|comes| *comes).is_some();
+        let (moved, fresh): (Vec<_>, Vec<_>) = new.iter().partition(is_assigned);
+        let is_assignment_pending =
+            self.client.context().pending_rebalance.lock().take_if(|is_assignment| *is_assignment).is_some();
         let is_cooperative = self.is_cooperative();
         let done = if !is_by_group && is_cooperative {
             // The client is still in cooperative mode from an earlier subscription.
             self.client
                 .incremental_unassign(&assigned)
-                .and_then(|()| self.client.incremental_assign(&list_at(all).unwrap_or_default()))
-        } else if !is_by_group || (!is_cooperative && (is_asked || !fresh.is_empty())) {
-            self.client.assign(&list_at(all)?)
-        } else if is_asked || !fresh.is_empty() {
-            self.client.incremental_assign(&list_at(fresh)?)
+                .and_then(|()| self.client.incremental_assign(&partition_offset_list(all).unwrap_or_default()))
+        } else if !is_by_group || (!is_cooperative && (is_assignment_pending || !fresh.is_empty())) {
+            self.client.assign(&partition_offset_list(all)?)
+        } else if is_assignment_pending || !fresh.is_empty() {
+            self.client.incremental_assign(&partition_offset_list(fresh)?)
         } else {
             Ok(())
         };
-        done.map_err(|error| self.failed("read", &error))?;
-        if !is_by_group || moved.is_empty() || (!is_cooperative && is_asked) {
+        done.map_err(|error| self.map_error("read", &error))?;
+        if !is_by_group || moved.is_empty() || (!is_cooperative && is_assignment_pending) {
             return Ok(());
         }
-        let list = list_at(moved.iter().copied())?;
-        let sought = self.client.seek_partitions(list_at(moved)?, ANSWER_MAX);
+        let list = partition_offset_list(moved.iter().copied())?;
+        let sought = self.client.seek_partitions(partition_offset_list(moved)?, REQUEST_TIMEOUT);
         if sought.is_ok_and(|sought| sought.elements().iter().all(|part| part.error().is_ok())) {
             return Ok(());
         }
         // A partition that stopped at an out-of-range offset cannot seek. It must be assigned again.
-        let begun = match is_cooperative {
+        let reassigned = match is_cooperative {
             true => self.client.incremental_unassign(&list).and_then(|()| self.client.incremental_assign(&list)),
-            false => self.client.assign(&list_at(all)?),
+            false => self.client.assign(&partition_offset_list(all)?),
         };
-        begun.map_err(|error| self.failed("seek", &error))
+        reassigned.map_err(|error| self.map_error("seek", &error))
     }
 
-    fn give_back(&self, partitions: &[TopicPartition]) -> Result<()> {
-        *self.client.context().asked.lock() = None;
+    fn acknowledge_revocation(&self, partitions: &[TopicPartition]) -> Result<()> {
+        *self.client.context().pending_rebalance.lock() = None;
         let assigned = self.assigned();
-        let is_there = |name: &&TopicPartition| assigned.find_partition(name.topic(), name.partition()).is_some();
+        let is_assigned = |name: &&TopicPartition| assigned.find_partition(name.topic(), name.partition()).is_some();
         let done = match self.is_cooperative() {
-            true => self.client.incremental_unassign(&list(partitions.iter().filter(is_there))?),
+            true => self.client.incremental_unassign(&list(partitions.iter().filter(is_assigned))?),
             false => self.client.unassign(),
         };
-        done.map_err(|error| self.failed("revoke partitions", &error))
+        done.map_err(|error| self.map_error("revoke partitions", &error))
     }
 
     fn pause(&self, partitions: &[TopicPartition], pauses: bool) -> Result<()> {
         let list = list(partitions)?;
         let done = if pauses { self.client.pause(&list) } else { self.client.resume(&list) };
-        done.map_err(|error| self.failed("pause", &error))
+        done.map_err(|error| self.map_error("pause", &error))
     }
 
-    fn take(&self, record: &mut dyn FnMut(Received<'_>)) -> Taken {
+    fn take(&self, record: &mut dyn FnMut(ReceivedRecord<'_>)) -> ClientEvent {
         let events = self.client.context();
         loop {
-            let reports = events.reports.load(Ordering::Relaxed);
+            let reports = events.callback_count.load(Ordering::Relaxed);
             match self.client.poll(Duration::ZERO) {
                 Some(Ok(message)) => {
-                    show(&message, record);
-                    return Taken::Record;
+                    deliver_message(&message, record);
+                    return ClientEvent::Record;
                 }
                 Some(Err(KafkaError::PartitionEOF(_))) => {}
                 Some(Err(error)) => {
-                    if let Some(taken) = self.judge(&error) {
+                    if let Some(taken) = self.classify_poll_error(&error) {
                         return taken;
                     }
                 }
                 None => {
-                    if let Some(event) = self.event() {
+                    if let Some(event) = self.pending_rebalance() {
                         return event;
                     }
-                    if reports == events.reports.load(Ordering::Relaxed) {
-                        return Taken::Nothing;
+                    if reports == events.callback_count.load(Ordering::Relaxed) {
+                        return ClientEvent::Nothing;
                     }
                 }
             }
@@ -382,18 +394,19 @@ impl Reader for KafkaReader {
     }
 
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>> {
-        let wanted = list(partitions)?;
-        let found = ask_until(ANSWER_MAX, |left| self.client.committed_offsets(wanted.clone(), left), is_final);
-        let found = found.map_err(|error| self.failed("fetch committed offsets", &error))?;
+        let request = list(partitions)?;
+        let found =
+            retry_until(REQUEST_TIMEOUT, |left| self.client.committed_offsets(request.clone(), left), is_conclusive);
+        let found = found.map_err(|error| self.map_error("fetch committed offsets", &error))?;
         for part in found.elements() {
             if let Err(error) = part.error()
-                && !error.rdkafka_error_code().is_some_and(is_missing)
+                && !error.rdkafka_error_code().is_some_and(is_unknown_partition)
             {
                 let name = TopicPartition::new(part.topic(), part.partition());
-                return Err(self.failed("fetch committed offsets", &error).in_partition(&name));
+                return Err(self.map_error("fetch committed offsets", &error).in_partition(&name));
             }
         }
-        let answer = |name: &TopicPartition| {
+        let response = |name: &TopicPartition| {
             let part = found.find_partition(name.topic(), name.partition())?;
             match part.offset() {
                 KafkaOffset::Offset(offset) => Some(OffsetAndMetadata::new(offset).with_metadata(part.metadata())),
@@ -401,73 +414,74 @@ impl Reader for KafkaReader {
             }
         };
         // The rdkafka crate panics on metadata that is not UTF-8.
-        let answers = catch_unwind(AssertUnwindSafe(|| partitions.iter().map(answer).collect()));
+        let answers = catch_unwind(AssertUnwindSafe(|| partitions.iter().map(response).collect()));
         answers.map_err(|_| {
             cluster_error("the metadata of a committed offset is not valid UTF-8: commit the offset again", false)
         })
     }
 
-    fn member(&self) -> ClusterMember {
-        ClusterMember(self.client.group_metadata().map(|member| Arc::new(member) as _))
+    fn group_metadata(&self) -> ClusterGroupMetadata {
+        ClusterGroupMetadata(self.client.group_metadata().map(|member| Arc::new(member) as _))
     }
 
     fn commit(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
-        is_valid: StillValid,
-    ) -> Result<Arc<Outcome<Result<()>>>> {
-        let all = list_to_commit(offsets)?;
-        let outcome = Arc::<Outcome<Result<()>>>::default();
+        is_valid: CommitValidityCheck,
+    ) -> Result<Arc<OneShot<Result<()>>>> {
+        let all = commit_offset_list(offsets)?;
+        let outcome = Arc::<OneShot<Result<()>>>::default();
         let (done, client, group) = (Arc::clone(&outcome), Arc::clone(&self.client), Arc::clone(&self.group));
-        self.commits.do_later(move || {
+        self.commits.submit(move || {
             let committed = if is_valid() {
                 client.commit(&all, CommitMode::Sync).map_err(|error| group_error("commit", &group, &error))
             } else {
                 Err(Error::new(ErrorKind::CommitFailed { group: group.as_ref().to_owned() }))
             };
             drop(client); // if this is the last reference, the client leaves the group here
-            done.settle(committed);
+            done.complete(committed);
         });
         Ok(outcome)
     }
 
-    fn find(&self, times: &[(TopicPartition, Timestamp)]) -> Result<Vec<Option<Offset>>> {
+    fn list_offsets(&self, times: &[(TopicPartition, Timestamp)]) -> Result<Vec<Option<Offset>>> {
         if times.is_empty() {
             return Ok(Vec::new());
         }
-        let wanted = list_at(times)?;
-        let found = ask_until(ANSWER_MAX, |left| self.client.offsets_for_times(wanted.clone(), left), is_final);
-        let found = found.map_err(|error| self.failed("list offsets", &error))?;
-        let answer = |(name, _): &(TopicPartition, Timestamp)| {
+        let request = partition_offset_list(times)?;
+        let found =
+            retry_until(REQUEST_TIMEOUT, |left| self.client.offsets_for_times(request.clone(), left), is_conclusive);
+        let found = found.map_err(|error| self.map_error("list offsets", &error))?;
+        let response = |(name, _): &(TopicPartition, Timestamp)| {
             let Some(part) = found.find_partition(name.topic(), name.partition()) else { return Ok(None) };
             match part.error() {
-                Err(error) if error.rdkafka_error_code().is_some_and(is_missing) => {
+                Err(error) if error.rdkafka_error_code().is_some_and(is_unknown_partition) => {
                     let (topic, partition) = (name.topic().to_owned(), Some(name.partition()));
                     Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition }))
                 }
-                Err(error) => Err(self.failed("list offsets", &error).in_partition(name)),
+                Err(error) => Err(self.map_error("list offsets", &error).in_partition(name)),
                 Ok(()) => Ok(if let KafkaOffset::Offset(offset) = part.offset() { Some(offset) } else { None }),
             }
         };
-        times.iter().map(answer).collect()
+        times.iter().map(response).collect()
     }
 
     fn timestamp(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp> {
-        let _reading = self.connection.reading.lock();
-        self.connection.admin.timestamp_at(partition, offset).map_err(Failure::into_error)
+        let _reading = self.connection.admin_consumer_lock.lock();
+        self.connection.admin.timestamp_at(partition, offset).map_err(ClusterFailure::into_error)
     }
 
     fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Result<Option<Error>> {
-        let _reading = self.connection.reading.lock();
-        self.connection.admin.check_readable(partition, offset).map_err(Failure::into_error)
+        let _reading = self.connection.admin_consumer_lock.lock();
+        self.connection.admin.check_readable(partition, offset).map_err(ClusterFailure::into_error)
     }
 
     fn partitions(&self, topic: &str) -> Result<Option<i32>> {
-        self.connection.admin.partitions(topic).map_err(Failure::into_error)
+        self.connection.admin.partition_count(topic).map_err(ClusterFailure::into_error)
     }
 
     fn topic_names(&self) -> Result<Vec<Arc<str>>> {
-        let topics = self.connection.admin.topics().map_err(Failure::into_error)?;
+        let topics = self.connection.admin.topics().map_err(ClusterFailure::into_error)?;
         Ok(topics.into_iter().map(|(name, _)| name.into()).collect())
     }
 
@@ -478,11 +492,11 @@ impl Reader for KafkaReader {
             Some(config.map(|config| TopicDescription::new(name.into(), Uuid::nil(), partitions, config)))
         };
         let topics = admin.topics().and_then(|topics| topics.into_iter().filter_map(describe).collect());
-        topics.map_err(Failure::into_error)
+        topics.map_err(ClusterFailure::into_error)
     }
 
     fn deadlines(&self) -> &Deadlines {
-        &self.connection.alarms.deadlines
+        &self.connection.timer_thread.deadlines
     }
 
     fn schemas(&self) -> Arc<dyn Schemas> {
@@ -496,25 +510,25 @@ impl Reader for KafkaReader {
 
 /// Returns `false` if the response has an error caused by a leader or coordinator change, so that the request should be
 /// retried.
-fn is_final(answer: &KafkaResult<TopicPartitionList>) -> bool {
-    match answer {
-        Ok(found) => !found.elements().iter().any(|part| part.error().as_ref().is_err_and(is_moving)),
-        Err(error) => !is_moving(error),
+fn is_conclusive(response: &KafkaResult<TopicPartitionList>) -> bool {
+    match response {
+        Ok(found) => !found.elements().iter().any(|part| part.error().as_ref().is_err_and(is_leader_change)),
+        Err(error) => !is_leader_change(error),
     }
 }
 
-fn is_missing(code: RDKafkaErrorCode) -> bool {
+fn is_unknown_partition(code: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode::{UnknownPartition, UnknownTopic, UnknownTopicOrPartition};
     matches!(code, UnknownPartition | UnknownTopic | UnknownTopicOrPartition)
 }
 
 impl Drop for KafkaReader {
     fn drop(&mut self) {
-        self.client.context().is_member.store(false, Ordering::Release);
+        self.client.context().is_subscribed.store(false, Ordering::Release);
     }
 }
 
-pub(super) fn list_to_commit(offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<TopicPartitionList> {
+pub(super) fn commit_offset_list(offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<TopicPartitionList> {
     let all = list(offsets.iter().map(|(name, _)| name))?;
     for (name, offset) in offsets {
         if offset.metadata().contains('\0') {

@@ -8,21 +8,21 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Header, Message, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, PurgeConfig};
 
-use super::cluster::{Connection, NoSchemas};
-use super::reader::list_to_commit;
+use super::cluster::{ClusterConnection, NoSchemas};
+use super::reader::commit_offset_list;
 use crate::client::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::error_mapping::{record_error, transaction_error};
-use crate::kafka::failure::{Failure, wrong};
+use crate::kafka::failure::{ClusterFailure, config_failure};
 use crate::kafka::flush::flush;
-use crate::kafka::threads::keep_looking;
-use crate::producer::{Delivery, PartitionCount, Step, Writer};
+use crate::kafka::threads::spawn_poll_loop;
+use crate::producer::{DeliveryReport, PartitionCount, ProducerTransport, TxnOperation};
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::types::{Durability, NO_TIMESTAMP, TopicPartition};
-use crate::wait::{Deadlines, Outcome};
+use crate::wait::{Deadlines, OneShot};
 
 /// Producer settings passed to librdkafka: thalweg's key, librdkafka's key, and the minimum value that librdkafka
 /// accepts.
@@ -44,19 +44,19 @@ const SETTINGS: &[(&str, &str, u64)] = &[
 
 /// Estimated memory use of a small record in bytes. It converts `buffer.memory` into a limit on the number of queued
 /// records.
-const RECORD_MEMORY: u64 = 256;
+const ESTIMATED_RECORD_BYTES: u64 = 256;
 
 /// Timeout of each librdkafka flush call, after which the producer checks whether all records are delivered.
-const STEP: Duration = Duration::from_millis(100);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) struct KafkaWriter {
-    client: Arc<BaseProducer<Deliveries>>,
-    connection: Arc<Connection>,
-    is_over: Arc<AtomicBool>,
+    client: Arc<BaseProducer<DeliveryContext>>,
+    connection: Arc<ClusterConnection>,
+    is_dropped: Arc<AtomicBool>,
     /// Counters of in-flight records, one per interval between flushes. New records are counted in the last one.
-    generations: Mutex<Vec<Generation>>,
+    generations: Mutex<Vec<InFlightCounter>>,
     /// `max.request.size`.
-    size_max: usize,
+    max_request_size: usize,
     /// Empty if the producer is not transactional.
     transactional_id: String,
 }
@@ -69,33 +69,33 @@ impl std::fmt::Debug for KafkaWriter {
 
 /// The librdkafka producer context, which receives delivery reports.
 #[derive(Default)]
-struct Deliveries {
+struct DeliveryContext {
     /// Completed by the next delivery report. Set while a sender waits for space in librdkafka's queue.
-    room: Mutex<Option<Arc<Outcome<()>>>>,
+    capacity_signal: Mutex<Option<Arc<OneShot<()>>>>,
     /// Whether a transaction has begun and the producer is not closing. A purged record then fails with
     /// `TransactionAborted`.
     is_in_transaction: AtomicBool,
-    size_max: usize,
+    max_request_size: usize,
 }
 
 /// The number of records that were enqueued between two flushes and have no delivery report yet.
-type Generation = Arc<AtomicUsize>;
+type InFlightCounter = Arc<AtomicUsize>;
 
 /// The state that accompanies an in-flight record until its delivery report.
-struct Sent {
-    generation: Generation,
-    delivery: Arc<Delivery>,
+struct InFlightRecord {
+    generation: InFlightCounter,
+    delivery: Arc<DeliveryReport>,
     key_size: Option<usize>,
     value_size: Option<usize>,
 }
 
-impl ClientContext for Deliveries {}
+impl ClientContext for DeliveryContext {}
 
-impl ProducerContext for Deliveries {
-    type DeliveryOpaque = Box<Sent>;
+impl ProducerContext for DeliveryContext {
+    type DeliveryOpaque = Box<InFlightRecord>;
 
-    fn delivery(&self, result: &DeliveryResult<'_>, sent: Box<Sent>) {
-        let Sent { generation, delivery, key_size, value_size } = *sent;
+    fn delivery(&self, result: &DeliveryResult<'_>, sent: Box<InFlightRecord>) {
+        let InFlightRecord { generation, delivery, key_size, value_size } = *sent;
         let metadata = |message: &rdkafka::message::BorrowedMessage<'_>| RecordMetadata {
             partition: TopicPartition::new(message.topic(), message.partition()),
             offset: message.offset().max(-1), // unknown with acks=0
@@ -105,7 +105,7 @@ impl ProducerContext for Deliveries {
             durability: Durability::Os,
             durable_offset: 0,
         };
-        delivery.settle(match result {
+        delivery.complete(match result {
             Ok(message) => Ok(metadata(message)),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::PurgeQueue), _))
                 if self.is_in_transaction.load(Ordering::Acquire) =>
@@ -115,23 +115,23 @@ impl ProducerContext for Deliveries {
             Err((error, message)) => {
                 let partition = TopicPartition::new(message.topic(), message.partition());
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
-                Err(record_error(&partition, size, self.size_max, error))
+                Err(record_error(&partition, size, self.max_request_size, error))
             }
         });
         generation.fetch_sub(1, Ordering::AcqRel);
-        if let Some(room) = self.room.lock().take() {
-            room.settle(());
+        if let Some(capacity_signal) = self.capacity_signal.lock().take() {
+            capacity_signal.complete(());
         }
     }
 }
 
 impl KafkaWriter {
-    pub(super) fn new(connection: Arc<Connection>, config: &ProducerConfig) -> Result<Self> {
-        let size_max = config.get_max_request_size();
-        let mut client = connection.client(&config.to_properties(), SETTINGS);
-        client.set("message.max.bytes", size_max.clamp(1000, 1_000_000_000).to_string());
+    pub(super) fn new(connection: Arc<ClusterConnection>, config: &ProducerConfig) -> Result<Self> {
+        let max_request_size = config.get_max_request_size();
+        let mut client = connection.client_config(&config.to_properties(), SETTINGS);
+        client.set("message.max.bytes", max_request_size.clamp(1000, 1_000_000_000).to_string());
         // librdkafka's byte limit counts only values, so limit the number of records too.
-        let messages = (config.get_buffer_memory() / RECORD_MEMORY).clamp(1000, 100_000_000);
+        let messages = (config.get_buffer_memory() / ESTIMATED_RECORD_BYTES).clamp(1000, 100_000_000);
         client.set("queue.buffering.max.messages", messages.to_string());
         client
             .set("queue.buffering.max.kbytes", (config.get_buffer_memory() / 1024).clamp(1, 2_000_000_000).to_string());
@@ -143,26 +143,26 @@ impl KafkaWriter {
             client.set("transaction.timeout.ms", timeout.as_millis().to_string());
             client.set("delivery.timeout.ms", config.get_delivery_timeout().min(timeout).as_millis().to_string());
         }
-        let deliveries = Deliveries { size_max, ..Deliveries::default() };
-        let made = BaseProducer::from_config_and_context(&client, deliveries);
-        let client = Arc::new(made.map_err(|error| wrong(error).into_error())?);
-        let (is_over, own) = (Arc::default(), Arc::clone(&client));
-        keep_looking("thalweg-kafka-sent", &is_over, move |time| own.poll(time))?;
-        let generations = Mutex::new(vec![Generation::default()]);
-        Ok(KafkaWriter { client, connection, is_over, generations, size_max, transactional_id })
+        let deliveries = DeliveryContext { max_request_size, ..DeliveryContext::default() };
+        let created = BaseProducer::from_config_and_context(&client, deliveries);
+        let client = Arc::new(created.map_err(|error| config_failure(error).into_error())?);
+        let (is_dropped, own) = (Arc::default(), Arc::clone(&client));
+        spawn_poll_loop("thalweg-kafka-sent", &is_dropped, move |time| own.poll(time))?;
+        let generations = Mutex::new(vec![InFlightCounter::default()]);
+        Ok(KafkaWriter { client, connection, is_dropped, generations, max_request_size, transactional_id })
     }
 }
 
-impl Writer for KafkaWriter {
-    fn ask_for(&self, topic: &str) -> Arc<Outcome<PartitionCount>> {
-        let outcome = Arc::<Outcome<PartitionCount>>::default();
-        let (answer, admin, topic) = (Arc::clone(&outcome), Arc::clone(&self.connection.admin), topic.to_owned());
-        let ask = move || answer.settle(admin.partitions(&topic).map_err(Failure::into_error));
-        self.connection.questions.do_later(ask);
+impl ProducerTransport for KafkaWriter {
+    fn request_partition_count(&self, topic: &str) -> Arc<OneShot<PartitionCount>> {
+        let outcome = Arc::<OneShot<PartitionCount>>::default();
+        let (result, admin, topic) = (Arc::clone(&outcome), Arc::clone(&self.connection.admin), topic.to_owned());
+        let request = move || result.complete(admin.partition_count(&topic).map_err(ClusterFailure::into_error));
+        self.connection.metadata_worker.submit(request);
         outcome
     }
 
-    fn enqueue(&self, record: &ProducerRecord<'_>, partition: i32, delivery: &Arc<Delivery>) -> Result<bool> {
+    fn enqueue(&self, record: &ProducerRecord<'_>, partition: i32, delivery: &Arc<DeliveryReport>) -> Result<bool> {
         let (key_size, value_size) = (record.key.map(<[u8]>::len), record.value.map(<[u8]>::len));
         let generation = {
             let generations = self.generations.lock();
@@ -170,19 +170,19 @@ impl Writer for KafkaWriter {
             generation.fetch_add(1, Ordering::AcqRel); // under the lock, so a concurrent flush sees this record
             generation
         };
-        let not_taken = Arc::clone(&generation);
-        let sent = Box::new(Sent { generation, delivery: Arc::clone(delivery), key_size, value_size });
+        let counter = Arc::clone(&generation);
+        let sent = Box::new(InFlightRecord { generation, delivery: Arc::clone(delivery), key_size, value_size });
         let mut out = BaseRecord::<[u8], [u8], _>::with_opaque_to(record.topic, sent).partition(partition);
         (out.key, out.payload, out.timestamp) = (record.key, record.value, record.timestamp);
         if !record.headers.is_empty() {
             let headers = record.headers.iter().map(|(key, value)| Header { key, value: *value });
             out.headers = Some(headers.fold(OwnedHeaders::new(), OwnedHeaders::insert));
         }
-        let taken = self.client.send(out);
-        if taken.is_err() {
-            not_taken.fetch_sub(1, Ordering::AcqRel);
+        let enqueued = self.client.send(out);
+        if enqueued.is_err() {
+            counter.fetch_sub(1, Ordering::AcqRel);
         }
-        match taken {
+        match enqueued {
             Ok(()) => Ok(true),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => Ok(false),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::State), _)) => Err(Error::illegal_state(
@@ -190,13 +190,13 @@ impl Writer for KafkaWriter {
             )),
             Err((error, _)) => {
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
-                Err(record_error(&TopicPartition::new(record.topic, partition), size, self.size_max, &error))
+                Err(record_error(&TopicPartition::new(record.topic, partition), size, self.max_request_size, &error))
             }
         }
     }
 
-    fn room(&self) -> Arc<Outcome<()>> {
-        Arc::clone(self.client.context().room.lock().get_or_insert_default())
+    fn buffer_space_signal(&self) -> Arc<OneShot<()>> {
+        Arc::clone(self.client.context().capacity_signal.lock().get_or_insert_default())
     }
 
     fn flush(&self, deadline: Option<Instant>) -> bool {
@@ -204,28 +204,28 @@ impl Writer for KafkaWriter {
             let mut generations = self.generations.lock();
             generations.retain(|generation| generation.load(Ordering::Acquire) != 0);
             let before = generations.clone();
-            generations.push(Generation::default());
+            generations.push(InFlightCounter::default());
             before
         };
         while before.iter().any(|generation| generation.load(Ordering::Acquire) != 0) {
             if deadline.is_some_and(|deadline| deadline <= SystemClock.instant()) {
                 return false;
             }
-            flush(&self.client, STEP);
+            flush(&self.client, FLUSH_TIMEOUT);
         }
         true
     }
 
-    fn transact(&self, step: Step<'_>, timeout: Duration) -> Result<()> {
+    fn transact(&self, step: TxnOperation<'_>, timeout: Duration) -> Result<()> {
         let (client, timeout) = (&self.client, timeout.min(Duration::from_millis(i32::MAX as u64)));
         let done = match step {
-            Step::Init => client.init_transactions(timeout),
-            Step::Begin => {
+            TxnOperation::Init => client.init_transactions(timeout),
+            TxnOperation::Begin => {
                 client.context().is_in_transaction.store(true, Ordering::Release);
                 client.begin_transaction()
             }
-            Step::SendOffsets(offsets, group) => {
-                let Some(member) = group.of_cluster.0.as_ref().and_then(|member| member.downcast_ref()) else {
+            TxnOperation::SendOffsets(offsets, group) => {
+                let Some(member) = group.cluster_metadata.0.as_ref().and_then(|member| member.downcast_ref()) else {
                     return Err(Error::illegal_argument(
                         "cannot add the offsets of a local broker's consumer to a transaction on a cluster",
                     ));
@@ -233,11 +233,13 @@ impl Writer for KafkaWriter {
                 if let Some((name, _)) = offsets.iter().find(|(_, offset)| offset.offset() < 0) {
                     return Err(Error::illegal_argument("a committed offset cannot be negative").in_partition(name));
                 }
-                client.send_offsets_to_transaction(&list_to_commit(offsets)?, member, timeout)
+                client.send_offsets_to_transaction(&commit_offset_list(offsets)?, member, timeout)
             }
-            Step::Commit if self.flush(Some(SystemClock.instant() + timeout)) => client.commit_transaction(timeout),
-            Step::Commit => Err(KafkaError::Flush(RDKafkaErrorCode::OperationTimedOut)),
-            Step::Abort => client.abort_transaction(timeout),
+            TxnOperation::Commit if self.flush(Some(SystemClock.instant() + timeout)) => {
+                client.commit_transaction(timeout)
+            }
+            TxnOperation::Commit => Err(KafkaError::Flush(RDKafkaErrorCode::OperationTimedOut)),
+            TxnOperation::Abort => client.abort_transaction(timeout),
         };
         done.map_err(|error| transaction_error(&self.transactional_id, step, &error))
     }
@@ -245,11 +247,11 @@ impl Writer for KafkaWriter {
     fn purge(&self) {
         self.client.context().is_in_transaction.store(false, Ordering::Release);
         self.client.purge(PurgeConfig::default().queue().inflight());
-        flush(&self.client, STEP); // delivers the reports of the purged records
+        flush(&self.client, FLUSH_TIMEOUT); // delivers the reports of the purged records
     }
 
     fn deadlines(&self) -> &Deadlines {
-        &self.connection.alarms.deadlines
+        &self.connection.timer_thread.deadlines
     }
 
     fn schemas(&self) -> Arc<dyn Schemas> {
@@ -263,6 +265,6 @@ impl Writer for KafkaWriter {
 
 impl Drop for KafkaWriter {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Release);
+        self.is_dropped.store(true, Ordering::Release);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::config::MirrorConfig;
-use super::source::Source;
+use super::source::MirrorSource;
 use crate::broker::Engine;
 use crate::client::TopicPattern;
 use crate::error::Result;
@@ -19,13 +19,13 @@ use crate::topic::{FetchOptions, Partition};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
 /// The name prefix of the groups and topics that mirrors create for themselves.
-pub(super) const OWN_PREFIX: &str = "thalweg-mirror-";
+pub(super) const MIRROR_PREFIX: &str = "thalweg-mirror-";
 
 /// Interval at which unchanged positions are committed again, so that the group's offsets do not expire.
-const REFRESH: Duration = Duration::from_secs(600);
+const RECOMMIT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum length in bytes of a committed topic pattern. A longer pattern is committed as `.*`.
-const PATTERN_MAX: usize = 1000;
+const MAX_PATTERN_BYTES: usize = 1000;
 
 /// The nonexistent topic under which the pattern is committed. This entry keeps the group alive even if all mirrored
 /// topics are deleted.
@@ -36,7 +36,7 @@ const GUESSED: &str = "guessed";
 
 /// A mirror's position in one local partition.
 #[derive(Debug)]
-struct Place {
+struct MirrorPosition {
     partition: Arc<Partition>,
     /// The mirror needs no record below this offset.
     offset: Offset,
@@ -49,7 +49,7 @@ struct Place {
 #[derive(Debug)]
 pub(super) struct Backlog {
     group: String,
-    places: HashMap<TopicPartition, Place>,
+    positions: HashMap<TopicPartition, MirrorPosition>,
     /// When the positions were last committed, or `None` if one has changed since.
     committed: Option<Instant>,
 }
@@ -58,7 +58,11 @@ impl Backlog {
     /// Creates an empty backlog. The group name includes the cluster's address, because mirrors to two clusters have
     /// the same id by default.
     pub(super) fn new(config: &MirrorConfig, id: &str) -> Self {
-        Backlog { group: format!("{OWN_PREFIX}{id}@{}", config.address()), places: HashMap::new(), committed: None }
+        Backlog {
+            group: format!("{MIRROR_PREFIX}{id}@{}", config.address()),
+            positions: HashMap::new(),
+            committed: None,
+        }
     }
 
     pub(super) fn group(&self) -> &str {
@@ -66,38 +70,42 @@ impl Backlog {
     }
 
     /// Adds new partitions, at the group's committed offset or else at the log start, and drops deleted partitions.
-    pub(super) fn follow_topics(&mut self, engine: &Engine, config: &MirrorConfig) -> Result<()> {
+    pub(super) fn refresh_topics(&mut self, engine: &Engine, config: &MirrorConfig) -> Result<()> {
         let topics = config.local_topics(engine)?;
-        let mut former = std::mem::take(&mut self.places);
+        let mut former = std::mem::take(&mut self.positions);
         let group = std::cell::LazyCell::new(|| {
             let group = engine.coordinator.describe(&self.group).ok();
             let has_pattern = group.as_ref().and_then(committed_pattern) == Some(config.topics.as_str());
             let offsets = group.into_iter().flat_map(|group| group.offsets);
-            (offsets.filter_map(|at| Some((at.partition, at.committed?))).collect::<HashMap<_, _>>(), has_pattern)
+            (
+                offsets.filter_map(|entry| Some((entry.partition, entry.committed?))).collect::<HashMap<_, _>>(),
+                has_pattern,
+            )
         });
         for partition in topics.iter().flat_map(|topic| topic.partitions()) {
             let known = former.remove(partition.name()).filter(|known| Arc::ptr_eq(&known.partition, partition));
-            let place = known.unwrap_or_else(|| {
+            let position = known.unwrap_or_else(|| {
                 self.committed = None;
                 let (committed, has_pattern) = &*group;
                 let (offset, is_guess) = match committed.get(partition.name()) {
-                    Some(at) => (at.offset(), at.metadata() == GUESSED),
+                    Some(entry) => (entry.offset(), entry.metadata() == GUESSED),
                     None if *has_pattern => (0, false), // created after the mirror, so all of it is needed
                     None => (partition.log_start().unwrap_or(0), true),
                 };
-                Place { partition: Arc::clone(partition), offset, is_guess }
+                MirrorPosition { partition: Arc::clone(partition), offset, is_guess }
             });
-            self.places.insert(partition.name().clone(), place);
+            self.positions.insert(partition.name().clone(), position);
         }
         Ok(())
     }
 
     /// Updates the positions to the offsets that a session has replicated.
-    pub(super) fn follow(&mut self, source: &Source) {
-        for (name, part) in &source.parts {
-            let place = Place { partition: Arc::clone(&part.partition), offset: part.handed_over, is_guess: false };
-            let former = self.places.insert(name.clone(), place);
-            if former.is_none_or(|former| former.is_guess || former.offset != part.handed_over) {
+    pub(super) fn update_positions(&mut self, source: &MirrorSource) {
+        for (name, part) in &source.partitions {
+            let position =
+                MirrorPosition { partition: Arc::clone(&part.partition), offset: part.replicated, is_guess: false };
+            let former = self.positions.insert(name.clone(), position);
+            if former.is_none_or(|former| former.is_guess || former.offset != part.replicated) {
                 self.committed = None;
             }
         }
@@ -105,11 +113,11 @@ impl Backlog {
 
     /// Returns the offset below which every record has been replicated, has been counted as lost, or predates the
     /// mirror. `checkpoint` is the offset stored on the cluster.
-    pub(super) fn accounted(&self, partition: &Arc<Partition>, there: Option<Offset>) -> Offset {
-        match self.places.get(partition.name()).filter(|place| Arc::ptr_eq(&place.partition, partition)) {
-            Some(place) if place.is_guess => there.unwrap_or(place.offset),
-            Some(place) => place.offset.max(there.unwrap_or(0)),
-            None => there.unwrap_or(0), // created since the last topic scan
+    pub(super) fn accounted_offset(&self, partition: &Arc<Partition>, checkpoint: Option<Offset>) -> Offset {
+        match self.positions.get(partition.name()).filter(|position| Arc::ptr_eq(&position.partition, partition)) {
+            Some(position) if position.is_guess => checkpoint.unwrap_or(position.offset),
+            Some(position) => position.offset.max(checkpoint.unwrap_or(0)),
+            None => checkpoint.unwrap_or(0), // created since the last topic scan
         }
     }
 
@@ -118,16 +126,16 @@ impl Backlog {
     /// frees space.
     pub(super) fn commit(&mut self, engine: &Engine, config: &MirrorConfig) {
         let now = engine.clock.instant();
-        if config.is_from_cluster || self.committed.is_some_and(|then| now < then + REFRESH) {
+        if config.is_from_cluster || self.committed.is_some_and(|then| now < then + RECOMMIT_INTERVAL) {
             return;
         }
-        let pattern = if config.topics.len() <= PATTERN_MAX { config.topics.as_str() } else { ".*" };
+        let pattern = if config.topics.len() <= MAX_PATTERN_BYTES { config.topics.as_str() } else { ".*" };
         let pattern_key = TopicPartition::new(PATTERN_TOPIC, 0);
-        let places = self.places.iter().map(|(name, place)| {
-            (name, Some(place.partition.topic_id()), place.offset, if place.is_guess { GUESSED } else { "" })
+        let positions = self.positions.iter().map(|(name, position)| {
+            (name, Some(position.partition.topic_id()), position.offset, if position.is_guess { GUESSED } else { "" })
         });
-        let places: Vec<_> = places.chain([(&pattern_key, None, 0, pattern)]).collect();
-        match engine.coordinator.note_places(&self.group, &places) {
+        let positions: Vec<_> = positions.chain([(&pattern_key, None, 0, pattern)]).collect();
+        match engine.coordinator.commit_mirror_offsets(&self.group, &positions) {
             Ok(()) => self.committed = Some(now),
             Err(_) if engine.check_open().is_err() => {}
             Err(error) => tracing::warn!(
@@ -138,7 +146,7 @@ impl Backlog {
 
     /// Drops all partition references, so that an idle mirror does not keep deleted topics alive.
     pub(super) fn clear(&mut self) {
-        self.places.clear();
+        self.positions.clear();
     }
 
     /// Returns the advice for an error after which the mirror can never continue under its id. The group is not deleted
@@ -155,12 +163,12 @@ impl Backlog {
     /// each partition.
     pub(super) fn measure(&self) -> (u64, Option<Timestamp>) {
         let (mut count, mut oldest) = (0, None);
-        for Place { partition, offset, .. } in self.places.values() {
+        for MirrorPosition { partition, offset, .. } in self.positions.values() {
             let (Ok(start), Ok(end)) = (partition.log_start(), partition.high_watermark()) else { continue };
             let first = start.max(*offset);
             if first < end {
                 count += end.abs_diff(first);
-                oldest = oldest.into_iter().chain(time_at(partition, first)).min();
+                oldest = oldest.into_iter().chain(timestamp_at(partition, first)).min();
             }
         }
         (count, oldest)
@@ -169,7 +177,7 @@ impl Backlog {
 
 /// Returns the topic pattern that a mirror has committed, or `None` if `group` does not belong to a mirror.
 pub(super) fn pattern_of(group: &GroupDescription) -> Option<TopicPattern> {
-    group.listing.group.strip_prefix(OWN_PREFIX).filter(|rest| rest.contains('@'))?;
+    group.listing.group.strip_prefix(MIRROR_PREFIX).filter(|rest| rest.contains('@'))?;
     TopicPattern::new(committed_pattern(group)?).ok()
 }
 
@@ -178,7 +186,7 @@ fn committed_pattern(group: &GroupDescription) -> Option<&str> {
     Some(offset.committed.as_ref()?.metadata())
 }
 
-pub(super) fn time_at(partition: &Partition, offset: Offset) -> Option<Timestamp> {
+pub(super) fn timestamp_at(partition: &Partition, offset: Offset) -> Option<Timestamp> {
     let records = partition.fetch(offset, &FetchOptions::new().max_bytes(1)).ok()?.decode(true).ok()?;
     records.iter().next().map(|record| record.timestamp()).filter(|time| *time != NO_TIMESTAMP)
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use crate::broker::Engine;
 use crate::client::TopicPattern;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kafka::admin::{FIXED, check_addresses};
+use crate::kafka::admin::{REQUIRED_SETTINGS, check_addresses};
 use crate::sync::Arc;
 use crate::topic::{Topic, check_topic_name, is_internal};
 
-type Rename = dyn Fn(&str) -> String + Send + Sync;
+type TopicRenamer = dyn Fn(&str) -> String + Send + Sync;
 
 /// The configuration of a [`Mirror`](super::Mirror): which topics it replicates, and to or from which cluster.
 ///
@@ -28,7 +28,7 @@ pub struct MirrorConfig {
     pub(super) is_from_cluster: bool,
     pub(super) properties: Vec<(String, String)>,
     pub(super) topics: String,
-    pub(super) rename: Option<Arc<Rename>>,
+    pub(super) rename: Option<Arc<TopicRenamer>>,
     pub(super) id: Option<String>,
     pub(super) max_attempts: u32,
     pub(super) retain_until_mirrored: bool,
@@ -164,7 +164,7 @@ impl MirrorConfig {
         Ok(topics)
     }
 
-    pub(super) fn target(&self, topic: &str) -> String {
+    pub(super) fn target_topic(&self, topic: &str) -> String {
         self.rename.as_ref().map_or_else(|| topic.to_owned(), |rename| rename(topic))
     }
 
@@ -176,14 +176,14 @@ impl MirrorConfig {
         }
         for (key, value) in &self.properties {
             let name = key.strip_prefix("topic.").unwrap_or(key); // librdkafka accepts both forms
-            if FIXED.iter().any(|fixed| fixed.0 == name && fixed.1 != value) {
+            if REQUIRED_SETTINGS.iter().any(|fixed| fixed.0 == name && fixed.1 != value) {
                 return invalid(&format!(
                     "{key} is set by the mirror, because exactly-once delivery depends on it: remove this setting"
                 ));
             }
         }
-        let is_good = |id: &str| (1..200).contains(&id.len()) && check_topic_name(id).is_ok();
-        if self.id.as_deref().is_some_and(|id| !is_good(id)) {
+        let is_valid_id = |id: &str| (1..200).contains(&id.len()) && check_topic_name(id).is_ok();
+        if self.id.as_deref().is_some_and(|id| !is_valid_id(id)) {
             return invalid("invalid mirror id: use 1 to 199 letters, digits, dots, dashes and underscores");
         }
         self.pattern().map(drop)

@@ -9,26 +9,26 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::Message;
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
-use super::backlog::OWN_PREFIX;
+use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
-use super::inbound::Copying;
-use super::session::Link;
-use super::source::{Part, Source};
+use super::inbound::InboundSession;
+use super::session::OutboundSession;
+use super::source::{MirrorSource, SourcePartition};
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
 use crate::config::IsolationLevel;
 use crate::error::Result;
-use crate::kafka::admin::{ANSWER_MAX, Admin, reading};
-use crate::kafka::failure::{Failure, Outcome, cluster_error};
+use crate::kafka::admin::{ClusterAdmin, REQUEST_TIMEOUT, consumer_config};
+use crate::kafka::failure::{ClusterFailure, ClusterResult, cluster_error};
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, TopicPartition};
 
 /// Minimum number of offsets to read when searching backwards from the end of a partition.
-const LOOK_BACK: i64 = 10_000;
+const MIN_SEARCH_WINDOW: i64 = 10_000;
 
 /// The result of translating the offsets of all groups.
 #[derive(Default)]
-pub(super) struct Translated {
+pub(super) struct GroupTranslation {
     pub(super) count: u64,
     /// Groups that were not changed, because they are already further ahead on the target.
     pub(super) ahead: Vec<String>,
@@ -38,54 +38,60 @@ pub(super) struct Translated {
 pub(super) fn to_cluster(
     engine: &Engine,
     config: &MirrorConfig,
-    link: &mut Link,
-    source: &Source,
-) -> Outcome<Translated> {
-    let mut translated = Translated::default();
-    for group in engine.coordinator.describe_all().iter().filter(|group| !group.listing.group.starts_with(OWN_PREFIX)) {
-        let (cluster, name, mut places) = (link.cluster(), &group.listing.group, TopicPartitionList::new());
-        let refused = |error: KafkaError| match error.rdkafka_error_code() {
-            Some(RDKafkaErrorCode::UnknownMemberId | RDKafkaErrorCode::IllegalGeneration) => has_members(name),
-            _ => cluster.failed(&format!("commit offsets for group {name}"), &error),
+    session: &mut OutboundSession,
+    source: &MirrorSource,
+) -> ClusterResult<GroupTranslation> {
+    let mut translated = GroupTranslation::default();
+    for group in
+        engine.coordinator.describe_all().iter().filter(|group| !group.listing.group.starts_with(MIRROR_PREFIX))
+    {
+        let (cluster, name, mut offsets) = (session.cluster(), &group.listing.group, TopicPartitionList::new());
+        let to_failure = |error: KafkaError| match error.rdkafka_error_code() {
+            Some(RDKafkaErrorCode::UnknownMemberId | RDKafkaErrorCode::IllegalGeneration) => active_members_error(name),
+            _ => cluster.classify_error(&format!("commit offsets for group {name}"), &error),
         };
         let mut finished = Vec::new();
         for offset in &group.offsets {
-            let (Some(part), Some(committed)) = (source.parts.get(&offset.partition), &offset.committed) else {
+            let (Some(part), Some(committed)) = (source.partitions.get(&offset.partition), &offset.committed) else {
                 continue;
             };
             let number = offset.partition.partition();
             let at = if is_compacted(engine, &offset.partition) {
                 KafkaOffset::Beginning
             } else {
-                let left =
-                    left_here(&part.partition, committed.offset(), part.handed_over).map_err(Failure::Lasting)?;
-                finished.extend(left.is_empty().then_some(part));
-                let at = offset_from_end(cluster, &part.target, number, &left)?;
-                KafkaOffset::Offset(at.ok_or_else(|| differs(name, &offset.partition))?)
+                let unread = local_digests(&part.partition, committed.offset(), part.replicated)
+                    .map_err(ClusterFailure::Permanent)?;
+                finished.extend(unread.is_empty().then_some(part));
+                let at = offset_from_end(cluster, &part.target, number, &unread)?;
+                KafkaOffset::Offset(at.ok_or_else(|| records_differ_error(name, &offset.partition))?)
             };
-            places.add_partition_offset(&part.target, number, at).map_err(refused)?;
+            offsets.add_partition_offset(&part.target, number, at).map_err(to_failure)?;
         }
-        if places.count() == 0 {
+        if offsets.count() == 0 {
             continue;
         }
-        let committer: BaseConsumer = reading(&config.properties).set("group.id", name).create().map_err(refused)?;
-        for mut place in places.elements() {
-            if place.offset() == KafkaOffset::Beginning {
-                let ends = committer.fetch_watermarks(place.topic(), place.partition(), ANSWER_MAX).map_err(refused)?;
-                place.set_offset(KafkaOffset::Offset(ends.0)).map_err(refused)?;
+        let committer: BaseConsumer =
+            consumer_config(&config.properties).set("group.id", name).create().map_err(to_failure)?;
+        for mut position in offsets.elements() {
+            if position.offset() == KafkaOffset::Beginning {
+                let ends = committer
+                    .fetch_watermarks(position.topic(), position.partition(), REQUEST_TIMEOUT)
+                    .map_err(to_failure)?;
+                position.set_offset(KafkaOffset::Offset(ends.0)).map_err(to_failure)?;
             }
         }
-        let mut asked = TopicPartitionList::new();
-        for place in &places.elements() {
-            asked.add_partition(place.topic(), place.partition());
+        let mut request = TopicPartitionList::new();
+        for position in &offsets.elements() {
+            request.add_partition(position.topic(), position.partition());
         }
-        let known = committer.committed_offsets(asked, ANSWER_MAX).map_err(refused)?;
-        known.elements().iter().try_for_each(|place| place.error()).map_err(refused)?;
-        let there = |topic: &str, number| known.find_partition(topic, number)?.offset().to_raw().filter(|at| 0 <= *at);
-        let mut is_ahead = places.elements().iter().any(|at| at.offset().to_raw() < there(at.topic(), at.partition()));
+        let known = committer.committed_offsets(request, REQUEST_TIMEOUT).map_err(to_failure)?;
+        known.elements().iter().try_for_each(|position| position.error()).map_err(to_failure)?;
+        let remote = |topic: &str, number| known.find_partition(topic, number)?.offset().to_raw().filter(|at| 0 <= *at);
+        let mut is_ahead =
+            offsets.elements().iter().any(|at| at.offset().to_raw() < remote(at.topic(), at.partition()));
         for part in finished {
-            if let Some(at) = there(&part.target, part.partition.name().partition()) {
-                is_ahead = is_ahead || has_other_records(cluster, part, at)?;
+            if let Some(at) = remote(&part.target, part.partition.name().partition()) {
+                is_ahead = is_ahead || has_foreign_records(cluster, part, at)?;
             }
         }
         if is_ahead {
@@ -93,11 +99,11 @@ pub(super) fn to_cluster(
             continue;
         }
         // The plain commit fails if the group has members. The transactional one survives a power cut.
-        committer.commit(&places, CommitMode::Sync).map_err(refused)?;
+        committer.commit(&offsets, CommitMode::Sync).map_err(to_failure)?;
         let metadata = committer.group_metadata().ok_or_else(|| {
-            Failure::Passing(cluster_error(format!("could not commit offsets for group {name}"), true))
+            ClusterFailure::Transient(cluster_error(format!("could not commit offsets for group {name}"), true))
         })?;
-        link.commit_offsets(&places, &metadata)?;
+        session.commit_offsets(&offsets, &metadata)?;
         translated.count += 1;
     }
     Ok(translated)
@@ -105,27 +111,27 @@ pub(super) fn to_cluster(
 
 /// Returns whether the cluster has records at or after `from` that did not come from the local partition. Moving a
 /// group to the end would skip them.
-fn has_other_records(cluster: &Admin, part: &Part, from: Offset) -> Outcome<bool> {
-    let there = TopicPartition::new(part.target.as_str(), part.partition.name().partition());
-    let (start, end) = cluster.ends(there.topic(), there.partition())?;
-    let unread = left_there(cluster, &there, from.max(start).min(end))?;
+fn has_foreign_records(cluster: &ClusterAdmin, part: &SourcePartition, from: Offset) -> ClusterResult<bool> {
+    let remote = TopicPartition::new(part.target.as_str(), part.partition.name().partition());
+    let (start, end) = cluster.watermarks(remote.topic(), remote.partition())?;
+    let unread = cluster_digests(cluster, &remote, from.max(start).min(end))?;
     let unread: Vec<_> = unread.into_iter().map(|(_, digest)| digest).collect();
     Ok(!unread.is_empty()
-        && !left_here(&part.partition, 0, part.handed_over).map_err(Failure::Lasting)?.ends_with(&unread))
+        && !local_digests(&part.partition, 0, part.replicated).map_err(ClusterFailure::Permanent)?.ends_with(&unread))
 }
 
-fn has_members(group: &str) -> Failure {
+fn active_members_error(group: &str) -> ClusterFailure {
     let text = format!("group {group} has members on the cluster: stop them, then try again");
-    Failure::Lasting(cluster_error(text, false))
+    ClusterFailure::Permanent(cluster_error(text, false))
 }
 
-fn differs(group: &str, partition: &TopicPartition) -> Failure {
+fn records_differ_error(group: &str, partition: &TopicPartition) -> ClusterFailure {
     let text = format!(
         "the unread records of group {group} in {partition} differ on the two sides: another producer wrote to \
          the target, or records were dead-lettered or deleted. Let the group consume to the end first, or reset \
          its offsets manually"
     );
-    Failure::Lasting(cluster_error(text, false))
+    ClusterFailure::Permanent(cluster_error(text, false))
 }
 
 /// Returns the checksum by which records are compared. It excludes the timestamp, which the cluster may overwrite.
@@ -145,74 +151,81 @@ fn is_compacted(engine: &Engine, partition: &TopicPartition) -> bool {
 }
 
 /// Commits local offsets that correspond to the committed offsets of the cluster's groups.
-pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Copying<'_>) -> Outcome<Translated> {
-    let cluster = &copying.cluster;
-    let groups = cluster.reader.fetch_group_list(None, ANSWER_MAX);
-    let groups = groups.map_err(|error| cluster.failed("list groups", &error))?;
-    let mut translated = Translated::default();
+pub(super) fn from_cluster(
+    engine: &Engine,
+    config: &MirrorConfig,
+    inbound: &InboundSession<'_>,
+) -> ClusterResult<GroupTranslation> {
+    let cluster = &inbound.cluster;
+    let groups = cluster.consumer.fetch_group_list(None, REQUEST_TIMEOUT);
+    let groups = groups.map_err(|error| cluster.classify_error("list groups", &error))?;
+    let mut translated = GroupTranslation::default();
     for group in groups.groups().iter().filter(|group| ["", "consumer"].contains(&group.protocol_type())) {
-        let failed = |error: KafkaError| cluster.failed(&format!("read the offsets of group {}", group.name()), &error);
-        let asking: BaseConsumer =
-            reading(&config.properties).set("group.id", group.name()).create().map_err(failed)?;
-        let mut asked = TopicPartitionList::new();
-        for (there, ..) in copying.places() {
-            asked.add_partition(there.topic(), there.partition());
+        let failed =
+            |error: KafkaError| cluster.classify_error(&format!("read the offsets of group {}", group.name()), &error);
+        let consumer: BaseConsumer =
+            consumer_config(&config.properties).set("group.id", group.name()).create().map_err(failed)?;
+        let mut request = TopicPartitionList::new();
+        for (remote, ..) in inbound.partitions() {
+            request.add_partition(remote.topic(), remote.partition());
         }
-        let committed = asking.committed_offsets(asked, ANSWER_MAX).map_err(failed)?;
-        let mut places = Vec::new();
-        for (there, here, next) in copying.places() {
-            let Some(known) = committed.find_partition(there.topic(), there.partition()) else { continue };
+        let committed = consumer.committed_offsets(request, REQUEST_TIMEOUT).map_err(failed)?;
+        let mut offsets = Vec::new();
+        for (remote, local, next) in inbound.partitions() {
+            let Some(known) = committed.find_partition(remote.topic(), remote.partition()) else { continue };
             known.error().map_err(failed)?;
             let KafkaOffset::Offset(at) = known.offset() else { continue };
-            let place = if is_compacted(engine, here.name()) {
-                here.log_start().map_err(Failure::Lasting)?
+            let position = if is_compacted(engine, local.name()) {
+                local.log_start().map_err(ClusterFailure::Permanent)?
             } else {
-                let (start, end) = cluster.ends(there.topic(), there.partition())?;
-                let left = left_there(cluster, there, at.max(start).min(end))?;
-                let left: Vec<_> =
-                    left.iter().filter(|(offset, _)| *offset < next).map(|(_, digest)| *digest).collect();
-                let end = here.log_end().map_err(Failure::Lasting)?;
-                let place = end - left.len() as i64;
+                let (start, end) = cluster.watermarks(remote.topic(), remote.partition())?;
+                let unread = cluster_digests(cluster, remote, at.max(start).min(end))?;
+                let unread: Vec<_> =
+                    unread.iter().filter(|(offset, _)| *offset < next).map(|(_, digest)| *digest).collect();
+                let end = local.log_end().map_err(ClusterFailure::Permanent)?;
+                let position = end - unread.len() as i64;
                 // Local retention may have deleted the oldest unread records, so compare only the suffix.
-                if place < 0 || !left.ends_with(&left_here(here, place, end).map_err(Failure::Lasting)?) {
-                    return Err(differs(group.name(), there));
+                if position < 0
+                    || !unread.ends_with(&local_digests(local, position, end).map_err(ClusterFailure::Permanent)?)
+                {
+                    return Err(records_differ_error(group.name(), remote));
                 }
-                place
+                position
             };
-            places.push((here.name().clone(), OffsetAndMetadata::new(place)));
+            offsets.push((local.name().clone(), OffsetAndMetadata::new(position)));
         }
-        if places.is_empty() {
+        if offsets.is_empty() {
             continue;
         }
         let known = engine.coordinator.describe(group.name()).map(|group| group.offsets).unwrap_or_default();
-        let is_ahead = |(name, place): &(TopicPartition, OffsetAndMetadata)| {
-            let here = known.iter().find(|at| at.partition == *name).and_then(|at| at.committed.as_ref());
-            here.is_some_and(|here| place.offset() < here.offset())
+        let is_ahead = |(name, position): &(TopicPartition, OffsetAndMetadata)| {
+            let local = known.iter().find(|at| at.partition == *name).and_then(|at| at.committed.as_ref());
+            local.is_some_and(|local| position.offset() < local.offset())
         };
-        if places.iter().any(is_ahead) {
+        if offsets.iter().any(is_ahead) {
             translated.ahead.push(group.name().to_owned());
             continue;
         }
         if !group.members().is_empty() {
-            return Err(has_members(group.name()));
+            return Err(active_members_error(group.name()));
         }
-        engine.coordinator.alter_offsets(group.name(), &places).map_err(Failure::Lasting)?;
+        engine.coordinator.alter_offsets(group.name(), &offsets).map_err(ClusterFailure::Permanent)?;
         // The command reports the group as moved, so the commit must survive a power cut in every mode.
-        let offsets = engine.coordinator.offsets_partition(group.name()).map_err(Failure::Lasting)?;
-        offsets.sync_to(Offset::MAX).map_err(Failure::Lasting)?;
+        let offsets = engine.coordinator.offsets_partition(group.name()).map_err(ClusterFailure::Permanent)?;
+        offsets.sync_to(Offset::MAX).map_err(ClusterFailure::Permanent)?;
         translated.count += 1;
     }
     Ok(translated)
 }
 
 /// Returns the digests of the committed local records in `from..to`.
-fn left_here(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<u32>> {
+fn local_digests(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<u32>> {
     let (mut offset, mut found) = (from.max(partition.log_start()?), Vec::new());
     let options = FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted);
     while offset < to {
         let records = partition.fetch(offset, &options)?.decode(true)?;
-        let wanted = records.iter().filter(|record| record.offset() < to);
-        found.extend(wanted.map(|record| digest(record.key(), record.value())));
+        let selected = records.iter().filter(|record| record.offset() < to);
+        found.extend(selected.map(|record| digest(record.key(), record.value())));
         if records.next_offset() <= offset {
             break;
         }
@@ -223,18 +236,18 @@ fn left_here(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<u32>
 
 /// Returns the cluster offset from which exactly the records with these digests remain, or `None` if the partition does
 /// not end with them.
-fn offset_from_end(cluster: &Admin, topic: &str, number: i32, left: &[u32]) -> Outcome<Option<Offset>> {
-    let (start, end) = cluster.ends(topic, number)?;
-    if left.is_empty() {
+fn offset_from_end(cluster: &ClusterAdmin, topic: &str, number: i32, unread: &[u32]) -> ClusterResult<Option<Offset>> {
+    let (start, end) = cluster.watermarks(topic, number)?;
+    if unread.is_empty() {
         return Ok(Some(end));
     }
-    let mut back = LOOK_BACK.max(i64::try_from(left.len()).unwrap_or(i64::MAX).saturating_mul(2));
+    let mut back = MIN_SEARCH_WINDOW.max(i64::try_from(unread.len()).unwrap_or(i64::MAX).saturating_mul(2));
     loop {
         let from = end.saturating_sub(back).max(start);
-        let found = left_there(cluster, &TopicPartition::new(topic, number), from)?;
-        match found.len().checked_sub(left.len()).and_then(|at| found.get(at..)) {
+        let found = cluster_digests(cluster, &TopicPartition::new(topic, number), from)?;
+        match found.len().checked_sub(unread.len()).and_then(|at| found.get(at..)) {
             Some(last) => {
-                let is_same = last.iter().map(|(_, digest)| digest).eq(left);
+                let is_same = last.iter().map(|(_, digest)| digest).eq(unread);
                 return Ok(last.first().map(|(offset, _)| *offset).filter(|_| is_same));
             }
             None if from == start => return Ok(None),
@@ -244,22 +257,28 @@ fn offset_from_end(cluster: &Admin, topic: &str, number: i32, left: &[u32]) -> O
 }
 
 /// Returns the offset and digest of every record of a cluster partition at or after `from`.
-fn left_there(cluster: &Admin, partition: &TopicPartition, from: Offset) -> Outcome<Vec<(Offset, u32)>> {
-    let failed = |error: KafkaError| cluster.failed("read a partition", &error);
-    let mut wanted = TopicPartitionList::new();
-    wanted.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(from)).map_err(failed)?;
-    cluster.reader.assign(&wanted).map_err(failed)?;
+fn cluster_digests(
+    cluster: &ClusterAdmin,
+    partition: &TopicPartition,
+    from: Offset,
+) -> ClusterResult<Vec<(Offset, u32)>> {
+    let failed = |error: KafkaError| cluster.classify_error("read a partition", &error);
+    let mut selected = TopicPartitionList::new();
+    selected
+        .add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(from))
+        .map_err(failed)?;
+    cluster.consumer.assign(&selected).map_err(failed)?;
     let mut found = Vec::new();
     loop {
-        match cluster.reader.poll(ANSWER_MAX) {
+        match cluster.consumer.poll(REQUEST_TIMEOUT) {
             Some(Err(KafkaError::PartitionEOF(_))) => break,
             Some(message) => {
                 let message = message.map_err(failed)?;
                 found.push((message.offset(), digest(message.key(), message.payload())));
             }
-            None => return Err(Failure::Passing(cluster_error("timed out while reading a partition", true))),
+            None => return Err(ClusterFailure::Transient(cluster_error("timed out while reading a partition", true))),
         }
     }
-    cluster.leave()?;
+    cluster.unassign()?;
     Ok(found)
 }

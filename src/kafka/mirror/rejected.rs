@@ -11,90 +11,90 @@ use crate::share::DEAD_LETTER_PREFIX;
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// The group name under which the mirror's dead letters are listed.
-const GROUP: &str = "mirror";
+const DEAD_LETTER_GROUP: &str = "mirror";
 
 /// Default maximum batch size in bytes, which is librdkafka's own limit. A topic's `max.message.bytes` may lower it.
-pub(super) const BATCH_BYTES: i64 = 1_000_000;
+pub(super) const DEFAULT_BATCH_BYTES: i64 = 1_000_000;
 
 /// A partition's limit on records per transaction is removed once it has grown to this value.
-const LIMIT_MAX: usize = 100_000;
+const MAX_RECORD_LIMIT: usize = 100_000;
 
 /// Tracks rejected records across transactions.
 ///
 /// A cluster can reject a whole batch because of one record. To find that record, the mirror halves the number of
 /// records per transaction after each rejection, down to one. Each successful transaction doubles the limit again.
 #[derive(Debug)]
-pub(super) struct Refusals {
+pub(super) struct RejectionTracker {
     /// Maximum batch size in bytes that all target topics accept.
     pub(super) batch_bytes: i64,
     /// Maximum number of records per transaction, for each partition that has a limit.
     limits: HashMap<TopicPartition, usize>,
     /// Records that were rejected individually, with the number of attempts and the last reason.
-    tried: HashMap<(TopicPartition, Offset), (u32, String)>,
+    attempts: HashMap<(TopicPartition, Offset), (u32, String)>,
     /// Records that are in the dead-letter topic but not yet covered by a checkpoint on the cluster.
-    aside: HashSet<(TopicPartition, Offset)>,
+    dead_lettered: HashSet<(TopicPartition, Offset)>,
 }
 
-impl Default for Refusals {
+impl Default for RejectionTracker {
     fn default() -> Self {
-        let (limits, tried, aside) = (HashMap::new(), HashMap::new(), HashSet::new());
-        Refusals { batch_bytes: BATCH_BYTES, limits, tried, aside }
+        let (limits, attempts, dead_lettered) = (HashMap::new(), HashMap::new(), HashSet::new());
+        RejectionTracker { batch_bytes: DEFAULT_BATCH_BYTES, limits, attempts, dead_lettered }
     }
 }
 
-impl Refusals {
+impl RejectionTracker {
     /// Returns the maximum number of records that `partition` may contribute to one transaction.
     pub(super) fn limit(&self, partition: &TopicPartition) -> usize {
         self.limits.get(partition).copied().unwrap_or(usize::MAX)
     }
 
     /// Counts a rejection of the record at `offset`.
-    pub(super) fn note(&mut self, partition: &TopicPartition, offset: Offset, why: &str) {
-        let (tries, reason) = self.tried.entry((partition.clone(), offset)).or_default();
+    pub(super) fn on_record_rejected(&mut self, partition: &TopicPartition, offset: Offset, why: &str) {
+        let (tries, reason) = self.attempts.entry((partition.clone(), offset)).or_default();
         *tries += 1;
         why.clone_into(reason);
     }
 
     /// Halves the partition's limit after an unidentified one of `count` records was rejected.
-    pub(super) fn note_among(&mut self, partition: &TopicPartition, count: usize) {
+    pub(super) fn on_batch_rejected(&mut self, partition: &TopicPartition, count: usize) {
         self.limits.insert(partition.clone(), (count / 2).max(1));
     }
 
     /// Returns the attempt count and the reason if the record has used up its attempts.
-    pub(super) fn given_up(
+    pub(super) fn exhausted_attempts(
         &self,
         config: &MirrorConfig,
         partition: &TopicPartition,
         offset: Offset,
     ) -> Option<(u32, &str)> {
-        if self.tried.is_empty() {
+        if self.attempts.is_empty() {
             return None;
         }
-        let (count, why) = self.tried.get(&(partition.clone(), offset))?;
+        let (count, why) = self.attempts.get(&(partition.clone(), offset))?;
         (config.max_attempts <= *count).then_some((*count, why))
     }
 
     /// Returns whether the record has already been written to the dead-letter topic.
-    pub(super) fn is_aside(&self, partition: &TopicPartition, offset: Offset) -> bool {
-        self.aside.contains(&(partition.clone(), offset))
+    pub(super) fn is_dead_lettered(&self, partition: &TopicPartition, offset: Offset) -> bool {
+        self.dead_lettered.contains(&(partition.clone(), offset))
     }
 
     /// Marks the record as durably dead-lettered, so that it is skipped from now on.
-    pub(super) fn note_aside(&mut self, partition: &TopicPartition, offset: Offset) {
-        self.aside.insert((partition.clone(), offset));
+    pub(super) fn mark_dead_lettered(&mut self, partition: &TopicPartition, offset: Offset) {
+        self.dead_lettered.insert((partition.clone(), offset));
     }
 
     /// Doubles the partition's limit and forgets the records below `offset`, which are all replicated or dead-lettered.
-    pub(super) fn note_committed(&mut self, partition: &TopicPartition, offset: Offset) {
+    pub(super) fn on_commit(&mut self, partition: &TopicPartition, offset: Offset) {
         if let Some(limit) = self.limits.get_mut(partition) {
             *limit = limit.saturating_mul(2);
-            if LIMIT_MAX <= *limit {
+            if MAX_RECORD_LIMIT <= *limit {
                 self.limits.remove(partition);
             }
         }
-        if !self.tried.is_empty() {
-            self.tried.retain(|(of, at), _| of != partition || offset <= *at);
-            self.aside.retain(|(of, at)| of != partition || offset <= *at);
+        if !self.attempts.is_empty() {
+            self.attempts.retain(|(of, at), _| of != partition || offset <= *at);
+            self.dead_lettered.retain(|(of, at)| of != partition || offset <= *at);
         }
     }
 }
@@ -104,23 +104,23 @@ impl Refusals {
 ///
 /// This ignores `store.max.bytes`, because a full directory gets no space back until the mirror has moved past this
 /// record.
-pub(super) fn put_aside(
+pub(super) fn write_dead_letter(
     engine: &Engine,
     partition: &TopicPartition,
     record: &Record<'_>,
     attempts: u32,
     reason: &str,
 ) -> Result<()> {
-    let topic = format!("dlq.{GROUP}");
+    let topic = format!("dlq.{DEAD_LETTER_GROUP}");
     match engine.topics.create(&topic, 1, TopicConfig::new().retention(None).max_message_bytes(i32::MAX as usize)) {
         Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
-        made => drop(made?),
+        created => drop(created?),
     }
     let own = [
         ("topic", partition.topic().to_owned()),
         ("partition", partition.partition().to_string()),
         ("offset", record.offset().to_string()),
-        ("group", GROUP.to_owned()),
+        ("group", DEAD_LETTER_GROUP.to_owned()),
         ("delivery.count", attempts.to_string()),
         ("message", reason.to_owned()),
         ("timestamp", record.timestamp().to_string()),
@@ -152,27 +152,27 @@ mod tests {
     #[test]
     fn bisection_isolates_the_rejected_record() {
         let (partition, bad, config) = (TopicPartition::new("t", 0), 700, MirrorConfig::new("h:1").max_attempts(2));
-        let (mut refusals, mut next, mut transactions) = (Refusals::default(), 0, 0);
+        let (mut rejections, mut next, mut transactions) = (RejectionTracker::default(), 0, 0);
         while next < 1000 {
             transactions += 1;
-            if refusals.given_up(&config, &partition, next) == Some((2, "large")) {
+            if rejections.exhausted_attempts(&config, &partition, next) == Some((2, "large")) {
                 assert_eq!(next, bad);
-                assert!(!refusals.is_aside(&partition, next));
-                refusals.note_aside(&partition, next);
-                assert!(refusals.is_aside(&partition, next));
+                assert!(!rejections.is_dead_lettered(&partition, next));
+                rejections.mark_dead_lettered(&partition, next);
+                assert!(rejections.is_dead_lettered(&partition, next));
                 next += 1;
                 continue;
             }
-            let count = refusals.limit(&partition).min(1000 - next as usize);
+            let count = rejections.limit(&partition).min(1000 - next as usize);
             let end = next + count as Offset;
-            if (next..end).contains(&bad) && refusals.given_up(&config, &partition, bad).is_none() {
+            if (next..end).contains(&bad) && rejections.exhausted_attempts(&config, &partition, bad).is_none() {
                 match count {
-                    1 => refusals.note(&partition, bad, "large"),
-                    _ => refusals.note_among(&partition, count),
+                    1 => rejections.on_record_rejected(&partition, bad, "large"),
+                    _ => rejections.on_batch_rejected(&partition, count),
                 }
             } else {
                 next = end.min(if next < bad { bad } else { end });
-                refusals.note_committed(&partition, next);
+                rejections.on_commit(&partition, next);
             }
         }
         assert!(transactions < 60, "{transactions}");

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::backlog::pattern_of;
 use super::config::MirrorConfig;
-use super::source::Source;
+use super::source::MirrorSource;
 use crate::broker::Engine;
 use crate::error::Result;
 use crate::group::SHARE_PROTOCOL_TYPE;
 use crate::types::{Offset, TopicPartition};
 
 /// Disables time- and size-based retention on the mirrored topics. This needs no connection to the cluster.
-pub(super) fn hold(engine: &Engine, config: &MirrorConfig) -> Result<()> {
+pub(super) fn disable_retention(engine: &Engine, config: &MirrorConfig) -> Result<()> {
     for topic in config.local_topics(engine)? {
         let described = topic.describe();
         let settings = described.config();
@@ -25,63 +25,65 @@ pub(super) fn hold(engine: &Engine, config: &MirrorConfig) -> Result<()> {
 /// Deletes the records that are replicated and that every local group reading the topic has consumed. Other mirrors
 /// count as such groups; `own` is this mirror's group. Returns the groups that keep replicated records from being
 /// deleted.
-pub(super) fn free(engine: &Engine, source: &Source, own: &str) -> Result<Vec<String>> {
-    let (readers, mut holders) = (readers(engine, own)?, BTreeSet::new());
-    for (name, part) in &source.parts {
+pub(super) fn delete_replicated(engine: &Engine, source: &MirrorSource, own: &str) -> Result<Vec<String>> {
+    let (readers, mut blocking_groups) = (readers(engine, own)?, BTreeSet::new());
+    for (name, part) in &source.partitions {
         let policy = engine.topics.get(name.topic())?.describe().config().get_cleanup_policy();
-        let (start, mut before) = (part.partition.log_start()?, part.handed_over);
+        let (start, mut before) = (part.partition.log_start()?, part.replicated);
         if !policy.deletes() || before <= start {
             continue;
         }
-        for (group, places) in readers.get(name.topic()).into_iter().flatten() {
+        for (group, offsets) in readers.get(name.topic()).into_iter().flatten() {
             // A group with an offset in any partition of a topic is assumed to need all of the partitions where it has
             // none.
-            let place = places.get(&name.partition()).copied().unwrap_or(0);
-            if place < part.handed_over {
-                before = before.min(place);
-                holders.insert(group);
+            let position = offsets.get(&name.partition()).copied().unwrap_or(0);
+            if position < part.replicated {
+                before = before.min(position);
+                blocking_groups.insert(group);
             }
         }
         if start < before {
             part.partition.delete_records(before)?;
         }
     }
-    Ok(holders.into_iter().cloned().collect())
+    Ok(blocking_groups.into_iter().cloned().collect())
 }
 
 /// A group's name and its offset in each partition of one topic.
-type Reader = (String, BTreeMap<i32, Offset>);
+type GroupPositions = (String, BTreeMap<i32, Offset>);
 
 /// Returns the groups that read each topic, except the group `own`.
-fn readers(engine: &Engine, own: &str) -> Result<HashMap<String, Vec<Reader>>> {
+fn readers(engine: &Engine, own: &str) -> Result<HashMap<String, Vec<GroupPositions>>> {
     let mut groups: Vec<(String, Vec<(TopicPartition, Offset)>)> = Vec::new();
     for group in engine.coordinator.describe_all().into_iter().filter(|group| group.listing.group != own) {
         // Another mirror also needs matching topics that it has not seen yet. Its committed offsets are inserted later
         // and override these zeros.
-        let mut wanted = Vec::new();
+        let mut subscribed = Vec::new();
         if let Some(pattern) = pattern_of(&group) {
             let topics = engine.topics.all().into_iter().filter(|topic| pattern.matches(topic.name()));
-            wanted.extend(topics.map(|topic| (TopicPartition::new(&**topic.name(), 0), 0)));
+            subscribed.extend(topics.map(|topic| (TopicPartition::new(&**topic.name(), 0), 0)));
         }
         let committed = |offset: crate::group::GroupOffset| {
-            let place = offset.committed.as_ref().map_or(0, |place| place.offset());
-            (offset.partition, place)
+            let position = offset.committed.as_ref().map_or(0, |position| position.offset());
+            (offset.partition, position)
         };
-        groups
-            .push((group.listing.group, wanted.into_iter().chain(group.offsets.into_iter().map(committed)).collect()));
+        groups.push((
+            group.listing.group,
+            subscribed.into_iter().chain(group.offsets.into_iter().map(committed)).collect(),
+        ));
     }
     for listing in engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
-        let starts = engine.shares.starts(&listing.group);
+        let starts = engine.shares.start_offsets(&listing.group);
         groups.push((listing.group, starts));
     }
-    let mut readers: HashMap<String, Vec<Reader>> = HashMap::new();
-    for (group, places) in groups {
+    let mut readers: HashMap<String, Vec<GroupPositions>> = HashMap::new();
+    for (group, offsets) in groups {
         let mut by_topic: HashMap<String, BTreeMap<i32, Offset>> = HashMap::new();
-        for (partition, place) in places {
-            by_topic.entry(partition.topic().to_owned()).or_default().insert(partition.partition(), place);
+        for (partition, position) in offsets {
+            by_topic.entry(partition.topic().to_owned()).or_default().insert(partition.partition(), position);
         }
-        for (topic, places) in by_topic {
-            readers.entry(topic).or_default().push((group.clone(), places));
+        for (topic, offsets) in by_topic {
+            readers.entry(topic).or_default().push((group.clone(), offsets));
         }
     }
     Ok(readers)

@@ -3,17 +3,19 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use super::backlog::{Backlog, time_at};
+use super::backlog::{Backlog, timestamp_at};
 use super::config::MirrorConfig;
 use super::groups;
-use super::inbound::Copying;
-use super::rejected::{Refusals, put_aside};
+use super::inbound::InboundSession;
+use super::rejected::{RejectionTracker, write_dead_letter};
 use super::retention;
-use super::session::Link;
-use super::source::{Mark, Source, WAIT};
-use crate::broker::{Broker, Engine, MirrorCounts};
+use super::session::OutboundSession;
+use super::source::{MAX_FETCH_WAIT, MirrorSource, RecordFingerprint};
+use crate::broker::{Broker, Engine, MirrorMetrics};
 use crate::error::{Error, ErrorKind, Result};
-use crate::kafka::failure::{Failure, Fault, Outcome, Refused, cluster_error, is_silence};
+use crate::kafka::failure::{
+    ClusterFailure, ClusterResult, RejectedRecord, RejectionCause, cluster_error, is_no_response,
+};
 use crate::log::Fetched;
 use crate::record::Record;
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
@@ -22,20 +24,20 @@ use crate::wait::Waker;
 
 /// A transaction is committed when it reaches this size in bytes, or the duration below. Each commit costs the cluster
 /// several writes.
-const TRANSACTION: usize = 32 << 20;
-const TRANSACTION_TIME: Duration = Duration::from_millis(500);
+const MAX_TRANSACTION_BYTES: usize = 32 << 20;
+const MAX_TRANSACTION_DURATION: Duration = Duration::from_millis(500);
 
 /// Interval of the periodic tasks: finding new topics, deleting replicated records, and retrying blocked partitions.
-const LOOK: Duration = Duration::from_secs(5);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval at which unchanged inbound checkpoints are committed again, because idle commits expire after a week.
-const REFRESH: Duration = Duration::from_secs(24 * 3600);
+const RECOMMIT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Poll timeout when reading from the cluster, and the delay before resending a purged transaction.
-const STEP: Duration = Duration::from_millis(20);
+const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Initial and maximum backoff before a new session after a failure.
-const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
+const RETRY_BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
 
 /// Replicates local topics to a Kafka cluster, or keeps local copies of a cluster's topics. Records arrive in order and
 /// exactly once, even across crashes and network failures.
@@ -50,9 +52,9 @@ pub struct Mirror {
     /// Empty between runs, so that it does not keep deleted topics alive.
     backlog: Mutex<Backlog>,
     /// When records were last replicated, or else when the run started.
-    succeeded: Mutex<Instant>,
+    last_progress: Mutex<Instant>,
     /// Locked for the duration of a run, which prevents concurrent runs.
-    running: Mutex<Refusals>,
+    running: Mutex<RejectionTracker>,
     stopped: AtomicBool,
     /// Wakes the thread that waits for records.
     waker: Mutex<Option<Waker>>,
@@ -108,10 +110,10 @@ impl MirrorStats {
 
 /// Whether a run returns once it has caught up.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum RunMode {
     /// Return when all existing records are replicated.
-    Done,
-    Never,
+    Once,
+    Continuous,
 }
 
 impl Broker {
@@ -149,7 +151,7 @@ impl Broker {
         self.engine().check_open()?;
         let mut backlog = Backlog::new(&config, &id);
         if !config.is_from_cluster {
-            backlog.follow_topics(self.engine(), &config)?;
+            backlog.refresh_topics(self.engine(), &config)?;
             backlog.commit(self.engine(), &config);
             backlog.clear();
         }
@@ -159,7 +161,7 @@ impl Broker {
             id,
             stats: Mutex::default(),
             backlog: Mutex::new(backlog),
-            succeeded: Mutex::new(self.engine().clock.instant()),
+            last_progress: Mutex::new(self.engine().clock.instant()),
             running: Mutex::default(),
             stopped: AtomicBool::new(false),
             waker: Mutex::default(),
@@ -178,7 +180,7 @@ impl Mirror {
     /// cluster without transactions, or another mirror with the same id. [`IllegalState`](ErrorKind::IllegalState) if
     /// the directory is older than the records already replicated from it, or if another thread is running this mirror.
     pub fn run(&self) -> Result<()> {
-        self.run_until(End::Never)
+        self.run_until(RunMode::Continuous)
     }
 
     /// Replicates the records that exist when the mirror connects to the cluster, then returns. Records in or after an
@@ -189,7 +191,7 @@ impl Mirror {
     /// The same as for [`run`](Mirror::run), and the last error if there was no progress for the configured
     /// [`retry_timeout`](MirrorConfig::retry_timeout).
     pub fn run_once(&self) -> Result<()> {
-        self.run_until(End::Done)
+        self.run_until(RunMode::Once)
     }
 
     /// Stops the current run, or the next one if none is in progress. An unfinished transaction is aborted, and a later
@@ -209,13 +211,13 @@ impl Mirror {
     }
 
     /// Applies `change` to the statistics and publishes them to the broker's metrics.
-    fn note(&self, change: impl FnOnce(&mut MirrorStats)) {
+    fn update_stats(&self, change: impl FnOnce(&mut MirrorStats)) {
         let mut stats = self.stats.lock();
         change(&mut stats);
         let mut mirrors = self.engine.mirrors.lock();
         let former = mirrors.remove(&self.id).and_then(|counts| counts.last_error);
-        let counts = MirrorCounts {
-            handed_over: stats.handed_over,
+        let counts = MirrorMetrics {
+            mirrored: stats.handed_over,
             backlog: stats.backlog,
             lag: stats.lag,
             lost: stats.lost,
@@ -225,16 +227,16 @@ impl Mirror {
         mirrors.insert(self.id.clone(), counts);
     }
 
-    fn goes_on(&self) -> bool {
+    fn should_continue(&self) -> bool {
         !self.stopped.load(Ordering::SeqCst) && self.engine.check_open().is_ok()
     }
 
-    fn run_until(&self, end: End) -> Result<()> {
-        let Some(mut refusals) = self.running.try_lock() else {
+    fn run_until(&self, mode: RunMode) -> Result<()> {
+        let Some(mut rejections) = self.running.try_lock() else {
             return Err(Error::illegal_state("the mirror is already running on another thread"));
         };
-        self.note_success(); // starts the retry timeout
-        let outcome = self.run_sessions(end, &mut refusals);
+        self.mark_progress(); // starts the retry timeout
+        let outcome = self.run_sessions(mode, &mut rejections);
         *self.waker.lock() = None;
         let mut backlog = self.backlog.lock();
         backlog.commit(&self.engine, &self.config);
@@ -243,59 +245,61 @@ impl Mirror {
         outcome
     }
 
-    fn run_sessions(&self, end: End, refusals: &mut Refusals) -> Result<()> {
-        let [mut pause, longest] = PAUSES;
+    fn run_sessions(&self, mode: RunMode, rejections: &mut RejectionTracker) -> Result<()> {
+        let [mut backoff, longest] = RETRY_BACKOFF_RANGE;
         let mut former = None;
-        while self.goes_on() {
+        while self.should_continue() {
             let before = self.stats().handed_over;
             let session = match self.config.is_from_cluster {
-                true => self.copy(end),
-                false => self.hand_over(end, refusals),
+                true => self.run_inbound_session(mode),
+                false => self.run_outbound_session(mode, rejections),
             };
             let error = match session {
                 Ok(()) => return Ok(()),
-                Err(_) if !self.goes_on() => break,
-                Err(Failure::Lasting(error)) => {
-                    self.note(|stats| stats.failure = Some(error.clone()));
+                Err(_) if !self.should_continue() => break,
+                Err(ClusterFailure::Permanent(error)) => {
+                    self.update_stats(|stats| stats.failure = Some(error.clone()));
                     return Err(error);
                 }
-                Err(Failure::Refused(_)) => continue, // retry immediately in a new session
+                Err(ClusterFailure::Rejected(_)) => continue, // retry immediately in a new session
                 // The retry timeout interrupted this attempt, so the previous attempt's error is more informative.
-                Err(Failure::Passing(error)) if is_silence(&error) && before == self.stats().handed_over => {
+                Err(ClusterFailure::Transient(error))
+                    if is_no_response(&error) && before == self.stats().handed_over =>
+                {
                     former.unwrap_or(error)
                 }
-                Err(Failure::Passing(error)) => error,
+                Err(ClusterFailure::Transient(error)) => error,
             };
             former = Some(error.clone());
             tracing::warn!("the mirror failed and will retry: {error}");
-            self.note(|stats| stats.failure = Some(error.clone()));
-            if self.is_out_of_patience(end) {
+            self.update_stats(|stats| stats.failure = Some(error.clone()));
+            if self.has_retry_timed_out(mode) {
                 return Err(error);
             }
             if before < self.stats().handed_over {
-                pause = PAUSES[0];
+                backoff = RETRY_BACKOFF_RANGE[0];
             }
-            self.pause(pause);
-            pause = (pause * 2).min(longest);
+            self.sleep(backoff);
+            backoff = (backoff * 2).min(longest);
         }
         Ok(())
     }
 
     /// Sleeps for `time`, or until the mirror is stopped.
-    fn pause(&self, time: Duration) {
+    fn sleep(&self, time: Duration) {
         let mut waker = self.waker.lock();
-        if self.goes_on() {
+        if self.should_continue() {
             self.stopping.wait_for(&mut waker, time);
         }
     }
 
     /// Returns whether a `run_once` has made no progress for longer than the retry timeout.
-    fn is_out_of_patience(&self, end: End) -> bool {
-        end == End::Done && self.config.retry_timeout <= self.now().duration_since(*self.succeeded.lock())
+    fn has_retry_timed_out(&self, mode: RunMode) -> bool {
+        mode == RunMode::Once && self.config.retry_timeout <= self.now().duration_since(*self.last_progress.lock())
     }
 
-    fn note_success(&self) {
-        *self.succeeded.lock() = self.now();
+    fn mark_progress(&self) {
+        *self.last_progress.lock() = self.now();
     }
 
     fn now(&self) -> Instant {
@@ -303,86 +307,93 @@ impl Mirror {
     }
 
     /// Runs one session that replicates local records to the cluster.
-    fn hand_over(&self, end: End, refusals: &mut Refusals) -> Outcome<()> {
-        self.follow_topics()?;
-        self.note_backlog();
-        let goes_on = |_| self.goes_on();
-        let (mut link, places) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
-        let mut source = Source::new(places);
+    fn run_outbound_session(&self, mode: RunMode, rejections: &mut RejectionTracker) -> ClusterResult<()> {
+        self.refresh_topics()?;
+        self.measure_backlog();
+        let should_continue = |_| self.should_continue();
+        let (mut session, places) =
+            OutboundSession::open(&self.config, &self.id, rejections.batch_bytes, should_continue)?;
+        let mut source = MirrorSource::new(places);
         *self.waker.lock() = Some(source.waker());
-        let mut next_look = self.now();
-        while self.goes_on() {
-            if next_look <= self.now() {
-                self.look(&link, &mut source, refusals)?;
-                next_look = self.now() + LOOK;
+        let mut next_maintenance = self.now();
+        while self.should_continue() {
+            if next_maintenance <= self.now() {
+                self.run_maintenance(&session, &mut source, rejections)?;
+                next_maintenance = self.now() + MAINTENANCE_INTERVAL;
             }
-            if end == End::Done && source.is_done() {
+            if mode == RunMode::Once && source.is_done() {
                 break;
             }
             if source.is_idle() {
-                self.pause(WAIT);
+                self.sleep(MAX_FETCH_WAIT);
             } else {
-                self.hand_over_some(end, &mut link, &mut source, refusals)?;
-                self.note_state(&mut source);
+                self.replicate_transaction(mode, &mut session, &mut source, rejections)?;
+                self.publish_source_state(&mut source);
             }
         }
-        if end == End::Never || !self.goes_on() {
+        if mode == RunMode::Continuous || !self.should_continue() {
             return Ok(());
         }
-        self.free(&source).map_err(Failure::Lasting)?;
+        self.delete_replicated(&source).map_err(ClusterFailure::Permanent)?;
         if let Some(error) = source.blocked() {
-            let may_pass = error.is_retriable() || matches!(error.kind(), ErrorKind::Io { .. });
-            return Err(if may_pass { Failure::Passing(error) } else { Failure::Lasting(error) });
+            let is_transient = error.is_retriable() || matches!(error.kind(), ErrorKind::Io { .. });
+            return Err(if is_transient { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) });
         }
-        if self.config.groups && !source.parts.is_empty() {
+        if self.config.groups && !source.partitions.is_empty() {
             // A committed transaction becomes visible only after a short delay. Opening a new session waits for that.
-            drop(link);
-            let (mut settled, _) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
+            drop(session);
+            let (mut settled, _) =
+                OutboundSession::open(&self.config, &self.id, rejections.batch_bytes, should_continue)?;
             let groups = groups::to_cluster(&self.engine, &self.config, &mut settled, &source)?;
-            self.note(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));
+            self.update_stats(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));
         }
         Ok(())
     }
 
-    fn holds(&self) -> bool {
+    fn manages_retention(&self) -> bool {
         self.config.retain_until_mirrored && !self.config.groups
     }
 
     /// Picks up new local topics and protects their records from retention and from other mirrors. This needs no
     /// connection to the cluster.
-    fn follow_topics(&self) -> Outcome<()> {
-        if self.holds() {
+    fn refresh_topics(&self) -> ClusterResult<()> {
+        if self.manages_retention() {
             // Only log a failure: a topic may be deleted concurrently, and a full disk is freed only if the mirror
             // continues.
-            let held = retention::hold(&self.engine, &self.config);
+            let held = retention::disable_retention(&self.engine, &self.config);
             held.unwrap_or_else(|error| tracing::warn!("the mirror could not suspend a topic's retention: {error}"));
         }
         let mut backlog = self.backlog.lock();
-        backlog.follow_topics(&self.engine, &self.config).map_err(Failure::Lasting)?;
+        backlog.refresh_topics(&self.engine, &self.config).map_err(ClusterFailure::Permanent)?;
         backlog.commit(&self.engine, &self.config);
         Ok(())
     }
 
-    fn free(&self, source: &Source) -> Result<()> {
-        if self.holds() {
-            let holders = retention::free(&self.engine, source, self.backlog.lock().group())?;
-            self.note(|stats| stats.held_by = holders);
+    fn delete_replicated(&self, source: &MirrorSource) -> Result<()> {
+        if self.manages_retention() {
+            let holders = retention::delete_replicated(&self.engine, source, self.backlog.lock().group())?;
+            self.update_stats(|stats| stats.held_by = holders);
         }
         Ok(())
     }
 
     /// Runs the periodic tasks between two transactions: picks up new topics, deletes replicated records, and retries
     /// blocked partitions.
-    fn look(&self, link: &Link, source: &mut Source, refusals: &mut Refusals) -> Outcome<()> {
-        self.follow_topics()?;
-        source.follow_topics(&self.engine, &self.config, link.cluster(), &self.backlog.lock())?;
-        if source.batch_bytes < refusals.batch_bytes {
-            refusals.batch_bytes = source.batch_bytes;
-            return Err(Failure::Refused(Vec::new())); // restart the session with smaller batches
+    fn run_maintenance(
+        &self,
+        session: &OutboundSession,
+        source: &mut MirrorSource,
+        rejections: &mut RejectionTracker,
+    ) -> ClusterResult<()> {
+        self.refresh_topics()?;
+        source.refresh_topics(&self.engine, &self.config, session.cluster(), &self.backlog.lock())?;
+        if source.batch_bytes < rejections.batch_bytes {
+            rejections.batch_bytes = source.batch_bytes;
+            return Err(ClusterFailure::Rejected(Vec::new())); // restart the session with smaller batches
         }
-        self.free(source)
+        self.delete_replicated(source)
             .unwrap_or_else(|error| tracing::warn!("the mirror could not delete replicated records: {error}"));
-        self.note_state(source);
+        self.publish_source_state(source);
         if let Some(error) = source.blocked() {
             tracing::warn!("the mirror is retrying a blocked partition: {error}");
         }
@@ -390,152 +401,162 @@ impl Mirror {
         Ok(())
     }
 
-    fn note_state(&self, source: &mut Source) {
-        let topics: HashSet<_> = source.parts.keys().map(|name| name.topic()).collect();
+    fn publish_source_state(&self, source: &mut MirrorSource) {
+        let topics: HashSet<_> = source.partitions.keys().map(|name| name.topic()).collect();
         let (topics, failure) = (topics.len() as u64, source.blocked());
         let lost = std::mem::take(&mut source.lost);
-        self.note(|stats| {
+        self.update_stats(|stats| {
             (stats.topics, stats.failure) = (topics, failure);
             stats.lost += lost;
         });
-        self.backlog.lock().follow(source);
-        self.note_backlog();
+        self.backlog.lock().update_positions(source);
+        self.measure_backlog();
     }
 
-    fn note_backlog(&self) {
+    fn measure_backlog(&self) {
         let (count, oldest) = self.backlog.lock().measure();
-        self.note_measured(count, oldest);
+        self.publish_backlog(count, oldest);
     }
 
-    fn note_measured(&self, count: u64, oldest: Option<Timestamp>) {
+    fn publish_backlog(&self, count: u64, oldest: Option<Timestamp>) {
         let age_ms = oldest.map_or(0, |time| self.engine.clock.now().saturating_sub(time).max(0));
-        self.note(|stats| (stats.backlog, stats.lag) = (count, Duration::from_millis(age_ms.unsigned_abs())));
+        self.update_stats(|stats| (stats.backlog, stats.lag) = (count, Duration::from_millis(age_ms.unsigned_abs())));
     }
 
     /// Runs one session that copies topics from the cluster.
-    fn copy(&self, end: End) -> Outcome<()> {
-        let mut copying = Copying::open(&self.engine, &self.config, &self.id)?;
+    fn run_inbound_session(&self, mode: RunMode) -> ClusterResult<()> {
+        let mut inbound = InboundSession::open(&self.engine, &self.config, &self.id)?;
         let stored = |count| {
             if 0 < count {
-                self.note_success();
-                self.note(|stats| {
+                self.mark_progress();
+                self.update_stats(|stats| {
                     (stats.handed_over, stats.failure) = (stats.handed_over + count, None);
                     stats.backlog = stats.backlog.saturating_sub(count);
                 });
             }
-            self.goes_on()
+            self.should_continue()
         };
-        let [mut next_look, mut next_refresh] = [self.now(); 2];
-        while self.goes_on() {
-            if next_look <= self.now() {
-                let has_new = copying.follow_topics()?;
-                let topics: HashSet<_> = copying.places().map(|(name, ..)| name.topic().to_owned()).collect();
-                let lost = std::mem::take(&mut copying.lost);
-                self.note(|stats| (stats.topics, stats.lost) = (topics.len() as u64, stats.lost + lost));
-                let was_blocked = copying.retry_blocked()?;
-                if (has_new || was_blocked) && end == End::Never {
-                    copying.follow()?;
+        let [mut next_maintenance, mut next_refresh] = [self.now(); 2];
+        while self.should_continue() {
+            if next_maintenance <= self.now() {
+                let has_new = inbound.refresh_topics()?;
+                let topics: HashSet<_> = inbound.partitions().map(|(name, ..)| name.topic().to_owned()).collect();
+                let lost = std::mem::take(&mut inbound.lost);
+                self.update_stats(|stats| (stats.topics, stats.lost) = (topics.len() as u64, stats.lost + lost));
+                let was_blocked = inbound.retry_blocked()?;
+                if (has_new || was_blocked) && mode == RunMode::Continuous {
+                    inbound.assign_all()?;
                 }
                 let is_refresh = next_refresh <= self.now();
-                copying.write_places(is_refresh).map_err(Failure::Passing)?;
-                let (backlog, oldest) = copying.measure()?;
-                self.note_measured(backlog, oldest);
+                inbound.commit_checkpoints(is_refresh).map_err(ClusterFailure::Transient)?;
+                let (backlog, oldest) = inbound.measure()?;
+                self.publish_backlog(backlog, oldest);
                 if backlog == 0 || was_blocked {
-                    self.note(|stats| stats.failure = copying.blocked());
+                    self.update_stats(|stats| stats.failure = inbound.blocked());
                 }
-                next_refresh = if is_refresh { self.now() + REFRESH } else { next_refresh };
-                next_look = self.now() + LOOK;
+                next_refresh = if is_refresh { self.now() + RECOMMIT_INTERVAL } else { next_refresh };
+                next_maintenance = self.now() + MAINTENANCE_INTERVAL;
             }
-            if end == End::Done {
-                if copying.copy_to_end(stored)? && copying.blocked().is_none() {
-                    self.note_measured(0, None);
+            if mode == RunMode::Once {
+                if inbound.copy_to_end(stored)? && inbound.blocked().is_none() {
+                    self.publish_backlog(0, None);
                 }
                 break;
             }
-            stored(copying.copy_some(STEP)?);
-            if let Some(error) = copying.blocked() {
-                self.note(|stats| stats.failure = Some(error));
+            stored(inbound.copy_some(POLL_TIMEOUT)?);
+            if let Some(error) = inbound.blocked() {
+                self.update_stats(|stats| stats.failure = Some(error));
             }
         }
-        copying.write_places(false).map_err(Failure::Passing)?;
-        if let Some(error) = copying.blocked().filter(|_| end == End::Done) {
-            return Err(Failure::Lasting(error));
+        inbound.commit_checkpoints(false).map_err(ClusterFailure::Transient)?;
+        if let Some(error) = inbound.blocked().filter(|_| mode == RunMode::Once) {
+            return Err(ClusterFailure::Permanent(error));
         }
-        if end == End::Done && self.config.groups && self.goes_on() {
-            let groups = groups::from_cluster(&self.engine, &self.config, &copying)?;
-            self.note(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));
+        if mode == RunMode::Once && self.config.groups && self.should_continue() {
+            let groups = groups::from_cluster(&self.engine, &self.config, &inbound)?;
+            self.update_stats(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));
         }
         Ok(())
     }
 
     /// Replicates the available records in one transaction. Does nothing if there are none.
-    fn hand_over_some(&self, end: End, link: &mut Link, source: &mut Source, refusals: &mut Refusals) -> Outcome<()> {
+    fn replicate_transaction(
+        &self,
+        mode: RunMode,
+        session: &mut OutboundSession,
+        source: &mut MirrorSource,
+        rejections: &mut RejectionTracker,
+    ) -> ClusterResult<()> {
         let mut fetched = source.fetch(true);
         if fetched.is_empty() {
             return Ok(());
         }
-        link.begin()?;
-        let (began, mut transaction) = (self.now(), Transaction::default());
+        session.begin()?;
+        let (began, mut transaction) = (self.now(), MirrorTransaction::default());
         let outcome = (|| {
             while !fetched.is_empty() {
                 for records in &fetched {
-                    self.send(link, source, refusals, &mut transaction, records)?;
+                    self.send(session, source, rejections, &mut transaction, records)?;
                 }
-                let is_old = TRANSACTION_TIME <= self.now().duration_since(began);
-                if TRANSACTION <= transaction.bytes || is_old || !self.goes_on() {
+                let is_old = MAX_TRANSACTION_DURATION <= self.now().duration_since(began);
+                if MAX_TRANSACTION_BYTES <= transaction.bytes || is_old || !self.should_continue() {
                     break;
                 }
                 fetched = source.fetch(false);
-                fetched.retain(|records| 0 < transaction.room(refusals, records.partition()));
+                fetched.retain(|records| 0 < transaction.remaining_records(rejections, records.partition()));
             }
-            let mut next_look = began + LOOK;
-            link.commit(&source.moved().map_err(Failure::Passing)?, |said| {
-                if next_look <= self.now() {
-                    self.note_backlog();
-                    next_look = self.now() + LOOK;
-                }
-                if let Some(said) = said {
-                    self.note(|stats| stats.failure = Some(cluster_error(said, true)));
-                }
-                self.goes_on() && !self.is_out_of_patience(end)
-            })
+            let mut next_maintenance = began + MAINTENANCE_INTERVAL;
+            session.commit(
+                &source.sync_and_collect_checkpoints().map_err(ClusterFailure::Transient)?,
+                |connection_error| {
+                    if next_maintenance <= self.now() {
+                        self.measure_backlog();
+                        next_maintenance = self.now() + MAINTENANCE_INTERVAL;
+                    }
+                    if let Some(connection_error) = connection_error {
+                        self.update_stats(|stats| stats.failure = Some(cluster_error(connection_error, true)));
+                    }
+                    self.should_continue() && !self.has_retry_timed_out(mode)
+                },
+            )
         })();
-        if let Err(Failure::Refused(records)) = &outcome {
+        if let Err(ClusterFailure::Rejected(records)) = &outcome {
             source.rewind();
-            transaction.note_refused(source, refusals, records, self.engine.clock.now());
-            link.abort()?;
+            transaction.on_rejected(source, rejections, records, self.engine.clock.now());
+            session.abort()?;
             if records.is_empty() {
-                self.pause(STEP); // the previous abort purged this transaction's records too
+                self.sleep(POLL_TIMEOUT); // the previous abort purged this transaction's records too
             }
             return Ok(());
         }
         outcome?;
-        source.note_committed(|name, place| {
-            refusals.note_committed(name, place);
-            self.note_success();
+        source.mark_committed(|name, offset| {
+            rejections.on_commit(name, offset);
+            self.mark_progress();
         });
-        self.note(|stats| stats.handed_over += transaction.sent.len() as u64);
+        self.update_stats(|stats| stats.handed_over += transaction.sent.len() as u64);
         Ok(())
     }
 
     /// Sends the fetched records of one partition, up to the transaction's limits.
     fn send(
         &self,
-        link: &mut Link,
-        source: &mut Source,
-        refusals: &mut Refusals,
-        transaction: &mut Transaction,
+        session: &mut OutboundSession,
+        source: &mut MirrorSource,
+        rejections: &mut RejectionTracker,
+        transaction: &mut MirrorTransaction,
         fetched: &Fetched,
-    ) -> Outcome<()> {
+    ) -> ClusterResult<()> {
         let name = fetched.partition();
-        let Some(part) = source.parts.get(name) else { return Ok(()) };
-        if let Some(error) = part.refusal_as_copy(link.cluster())? {
+        let Some(part) = source.partitions.get(name) else { return Ok(()) };
+        if let Some(error) = part.replication_loop_error(session.cluster())? {
             source.block(name, error);
             return Ok(());
         }
         let target = part.target.clone();
         let (mut next, mut last, mut blocked) = (fetched.offset(), None, None);
-        let (mut batches, mut room) = (fetched.batches(true), transaction.room(refusals, name));
+        let (mut batches, mut remaining_records) =
+            (fetched.batches(true), transaction.remaining_records(rejections, name));
         let mut is_full = false;
         while !is_full && blocked.is_none() {
             let records = match batches.next_batch() {
@@ -551,16 +572,16 @@ impl Mirror {
             };
             let mut sent = None;
             for record in records {
-                is_full = TRANSACTION <= transaction.bytes || room == 0;
+                is_full = MAX_TRANSACTION_BYTES <= transaction.bytes || remaining_records == 0;
                 if is_full {
                     break;
                 }
-                match self.set_aside(refusals, name, &record) {
+                match self.dead_letter_if_exhausted(rejections, name, &record) {
                     Ok(true) => {}
                     Ok(false) => {
-                        transaction.note_sent(name, &record);
-                        link.send(&target, name.partition(), &record)?;
-                        (sent, room) = (Some(record), room - 1);
+                        transaction.on_sent(name, &record);
+                        session.send(&target, name.partition(), &record)?;
+                        (sent, remaining_records) = (Some(record), remaining_records - 1);
                     }
                     Err(error) => {
                         blocked = Some(error);
@@ -569,9 +590,9 @@ impl Mirror {
                 }
                 next = record.offset() + 1;
             }
-            last = sent.as_ref().map(Mark::of).or(last);
+            last = sent.as_ref().map(RecordFingerprint::of).or(last);
         }
-        source.note_sent(name, next, last);
+        source.mark_sent(name, next, last);
         if let Some(error) = blocked {
             source.block(name, error);
         }
@@ -580,12 +601,19 @@ impl Mirror {
 
     /// Dead-letters a record that has used up its attempts, unless that was done before. Returns `true` if the record
     /// must be skipped.
-    fn set_aside(&self, refusals: &mut Refusals, name: &TopicPartition, record: &Record<'_>) -> Result<bool> {
-        let Some((attempts, reason)) = refusals.given_up(&self.config, name, record.offset()) else { return Ok(false) };
-        if !refusals.is_aside(name, record.offset()) {
-            put_aside(&self.engine, name, record, attempts, reason)?;
-            refusals.note_aside(name, record.offset());
-            self.note(|stats| stats.put_aside += 1);
+    fn dead_letter_if_exhausted(
+        &self,
+        rejections: &mut RejectionTracker,
+        name: &TopicPartition,
+        record: &Record<'_>,
+    ) -> Result<bool> {
+        let Some((attempts, reason)) = rejections.exhausted_attempts(&self.config, name, record.offset()) else {
+            return Ok(false);
+        };
+        if !rejections.is_dead_lettered(name, record.offset()) {
+            write_dead_letter(&self.engine, name, record, attempts, reason)?;
+            rejections.mark_dead_lettered(name, record.offset());
+            self.update_stats(|stats| stats.put_aside += 1);
         }
         Ok(true)
     }
@@ -599,21 +627,21 @@ impl Drop for Mirror {
 
 /// The records sent in the current transaction.
 #[derive(Default)]
-struct Transaction {
+struct MirrorTransaction {
     /// The source partition and offset of each record, in the order of sending.
     sent: Vec<(TopicPartition, Offset)>,
     bytes: usize,
 }
 
-impl Transaction {
-    fn note_sent(&mut self, partition: &TopicPartition, record: &Record<'_>) {
+impl MirrorTransaction {
+    fn on_sent(&mut self, partition: &TopicPartition, record: &Record<'_>) {
         self.sent.push((partition.clone(), record.offset()));
         self.bytes += record.key().map_or(0, <[u8]>::len) + record.value().map_or(0, <[u8]>::len);
     }
 
     /// Returns how many more records of `partition` the transaction may take.
-    fn room(&self, refusals: &Refusals, partition: &TopicPartition) -> usize {
-        match refusals.limit(partition) {
+    fn remaining_records(&self, rejections: &RejectionTracker, partition: &TopicPartition) -> usize {
+        match rejections.limit(partition) {
             usize::MAX => usize::MAX,
             limit => limit.saturating_sub(self.sent.iter().filter(|(of, _)| of == partition).count()),
         }
@@ -621,27 +649,36 @@ impl Transaction {
 
     /// Records the rejections, or lowers a partition's record limit if the offending record is not known yet. `source`
     /// must already be rewound.
-    fn note_refused(&self, source: &mut Source, refusals: &mut Refusals, records: &[Refused], now: Timestamp) {
-        let mut among: HashMap<&TopicPartition, Vec<(Offset, &Refused)>> = HashMap::new();
-        for refused in records {
-            let Some((partition, offset)) = self.sent.get(refused.number) else { continue };
-            match refused.fault == Fault::NoKey && source.parts.get(partition).is_some_and(|part| part.rules.needs_keys)
+    fn on_rejected(
+        &self,
+        source: &mut MirrorSource,
+        rejections: &mut RejectionTracker,
+        records: &[RejectedRecord],
+        now: Timestamp,
+    ) {
+        let mut by_partition: HashMap<&TopicPartition, Vec<(Offset, &RejectedRecord)>> = HashMap::new();
+        for rejected in records {
+            let Some((partition, offset)) = self.sent.get(rejected.index) else { continue };
+            match rejected.cause == RejectionCause::MissingKey
+                && source.partitions.get(partition).is_some_and(|part| part.constraints.needs_keys)
             {
-                true => refusals.note(partition, *offset, &refused.why),
-                false => among.entry(partition).or_default().push((*offset, refused)),
+                true => rejections.on_record_rejected(partition, *offset, &rejected.reason),
+                false => by_partition.entry(partition).or_default().push((*offset, rejected)),
             }
         }
         // The error code is reliable only for a single rejected record: librdkafka reports several bad timestamps as
         // "invalid record".
-        for (partition, records) in among {
-            let [(offset, refused)] = records[..] else {
-                refusals.note_among(partition, records.len());
+        for (partition, records) in by_partition {
+            let [(offset, rejected)] = records[..] else {
+                rejections.on_batch_rejected(partition, records.len());
                 continue;
             };
-            let part = source.parts.get(partition);
-            let time = part.and_then(|part| time_at(&part.partition, offset)).unwrap_or(now);
-            if refused.fault != Fault::Time || !part.is_some_and(|part| part.rules.may_take_later(time, now)) {
-                refusals.note(partition, offset, &refused.why);
+            let part = source.partitions.get(partition);
+            let time = part.and_then(|part| timestamp_at(&part.partition, offset)).unwrap_or(now);
+            if rejected.cause != RejectionCause::InvalidTimestamp
+                || !part.is_some_and(|part| part.constraints.may_accept_later(time, now))
+            {
+                rejections.on_record_rejected(partition, offset, &rejected.reason);
                 continue;
             }
             match self.sent.iter().filter(|(of, at)| of == partition && *at < offset).count() {
@@ -653,7 +690,7 @@ impl Transaction {
                     );
                     source.block(partition, cluster_error(text, true).in_partition(partition));
                 }
-                before => refusals.note_among(partition, 2 * before), // send the earlier records first
+                before => rejections.on_batch_rejected(partition, 2 * before), // send the earlier records first
             }
         }
     }

@@ -11,48 +11,51 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer, PurgeConfig};
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 use uuid::Uuid;
 
-use super::backlog::OWN_PREFIX;
+use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
-use super::inbound::PLACE;
+use super::inbound::RESUME_OFFSET_HEADER;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{CleanupPolicy, TopicConfig};
-use crate::kafka::admin::{ANSWER_MAX, Admin, Reports};
-use crate::kafka::failure::{Failure, Fault, Outcome, Refused, SILENCE, TAKEN_OVER, cluster_error, judge, wrong};
+use crate::kafka::admin::{ClusterAdmin, ErrorCollector, REQUEST_TIMEOUT};
+use crate::kafka::failure::{
+    ClusterFailure, ClusterResult, FENCED_MESSAGE, NO_RESPONSE, RejectedRecord, RejectionCause, classify,
+    cluster_error, config_failure,
+};
 use crate::kafka::flush::flush;
-use crate::kafka::threads::ask_until;
+use crate::kafka::threads::retry_until;
 use crate::record::Record;
 use crate::types::NO_TIMESTAMP;
 
 /// Poll timeout while waiting for the producer. It bounds how long a stop request goes unnoticed.
-const STEP: Duration = Duration::from_millis(100);
+const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A commit first polls with this short timeout, `MAX_FAST_POLLS` times, because any excess wait delays the next
 /// transaction. It then switches to `POLL_TIMEOUT`, because a cluster can be down for days.
-const MOMENT: Duration = Duration::from_millis(2);
-const MOMENTS: u32 = 250;
+const FAST_POLL_TIMEOUT: Duration = Duration::from_millis(2);
+const MAX_FAST_POLLS: u32 = 250;
 
 /// Number of records to send between two polls for delivery reports.
-const TOLD_EVERY: usize = 4096;
+const RECORDS_PER_POLL: usize = 4096;
 
 /// Number of polls to wait for the delivery reports that explain a failed transaction.
-const TOLD_WITHIN: u32 = 50;
+const MAX_FAILURE_POLLS: u32 = 50;
 
 /// librdkafka's `message.max.bytes`, set to its maximum so that the cluster's own limit decides.
-const RECORD_MAX: &str = "1000000000";
+const MAX_MESSAGE_BYTES: &str = "1000000000";
 
 /// librdkafka's default for `transaction.timeout.ms`.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The key of the marker record that each session writes to the checkpoint topic.
-const SESSION: &str = "session";
+const SESSION_MARKER_KEY: &str = "session";
 
 /// An outbound mirror's session with the cluster. Opening it fences all earlier sessions of the same mirror.
-pub(super) struct Link {
-    producer: BaseProducer<Reports>,
-    cluster: Admin,
+pub(super) struct OutboundSession {
+    producer: BaseProducer<ErrorCollector>,
+    cluster: ClusterAdmin,
     /// The topic that stores the mirror's checkpoints. Each mirror has its own, because another mirror's open
     /// transaction would hide the latest records.
-    places_topic: String,
+    checkpoint_topic: String,
     /// Number of records sent in the current transaction. Delivery reports identify a record by this index.
     sent: usize,
     /// The time after which the cluster aborts an open transaction.
@@ -61,72 +64,73 @@ pub(super) struct Link {
     began: Option<Duration>,
 }
 
-impl Link {
+impl OutboundSession {
     /// Connects, aborts any transaction of an earlier session, and returns the session with the latest checkpoint for
     /// each key.
     ///
     /// `batch_bytes` is the maximum batch size, which is the smallest limit of any target topic. See
-    /// [`commit`](Link::commit) for `should_continue`.
+    /// [`commit`](OutboundSession::commit) for `should_continue`.
     pub(super) fn open(
         config: &MirrorConfig,
         id: &str,
         batch_bytes: i64,
-        goes_on: impl FnMut(Option<String>) -> bool,
-    ) -> Outcome<(Self, HashMap<String, String>)> {
-        let cluster = Admin::connect(&config.properties)?;
-        let name = format!("{OWN_PREFIX}{id}");
+        should_continue: impl FnMut(Option<String>) -> bool,
+    ) -> ClusterResult<(Self, HashMap<String, String>)> {
+        let cluster = ClusterAdmin::connect(&config.properties)?;
+        let name = format!("{MIRROR_PREFIX}{id}");
         cluster.ensure_topic(&name, 1, &TopicConfig::new().cleanup_policy(CleanupPolicy::Compact))?;
         if cluster.settings(&name)?.get("cleanup.policy").is_some_and(|policy| policy != "compact") {
             let text =
                 format!("topic {name} must have cleanup.policy=compact, because it stores the mirror's checkpoints");
-            return Err(Failure::Lasting(cluster_error(text, false)));
+            return Err(ClusterFailure::Permanent(cluster_error(text, false)));
         }
         let mut client = ClientConfig::new();
-        client.set("message.max.bytes", RECORD_MAX).set("compression.type", "lz4").set("linger.ms", "20");
+        client.set("message.max.bytes", MAX_MESSAGE_BYTES).set("compression.type", "lz4").set("linger.ms", "20");
         for (key, value) in &config.properties {
             client.set(key, value);
         }
         client.set("transactional.id", &name).set("batch.size", batch_bytes.to_string());
-        let producer = client.create_with_context(Reports::default()).map_err(wrong)?;
+        let producer = client.create_with_context(ErrorCollector::default()).map_err(config_failure)?;
         let timeout = client.get("transaction.timeout.ms").and_then(|time| time.parse().ok());
         let timeout = timeout.map_or(TRANSACTION_TIMEOUT, Duration::from_millis);
-        let mut link = Link { producer, cluster, places_topic: name, sent: 0, timeout, began: None };
-        link.producer.init_transactions(ANSWER_MAX).map_err(|error| {
-            let what = "initialize transactions, which need at least transaction.state.log.replication.factor brokers";
-            link.failed(
+        let mut session = OutboundSession { producer, cluster, checkpoint_topic: name, sent: 0, timeout, began: None };
+        session.producer.init_transactions(REQUEST_TIMEOUT).map_err(|error| {
+            let operation =
+                "initialize transactions, which need at least transaction.state.log.replication.factor brokers";
+            session.classify_error(
                 if error.rdkafka_error_code() == Some(RDKafkaErrorCode::OperationTimedOut) {
-                    what
+                    operation
                 } else {
                     "initialize transactions"
                 },
                 &error,
             )
         })?;
-        let places = link.read_places(goes_on)?;
-        Ok((link, places))
+        let checkpoints = session.read_checkpoints(should_continue)?;
+        Ok((session, checkpoints))
     }
 
-    pub(super) fn cluster(&self) -> &Admin {
+    pub(super) fn cluster(&self) -> &ClusterAdmin {
         &self.cluster
     }
 
     /// Returns the latest connection error since the transaction began.
-    fn said(&self) -> Option<String> {
+    fn connection_error(&self) -> Option<String> {
         self.producer.poll(Duration::ZERO);
-        self.producer.context().said()
+        self.producer.context().connection_error()
     }
 
-    fn failed(&self, what: &str, error: &KafkaError) -> Failure {
+    fn classify_error(&self, operation: &str, error: &KafkaError) -> ClusterFailure {
         // The cluster aborts a timed-out transaction by fencing its producer, which looks like a takeover by another
         // mirror. Treat it as transient: a permanent failure will recur in the next session.
         if self.began.is_some_and(|began| self.timeout <= SystemClock.uptime().saturating_sub(began)) {
-            let text = format!("could not {what} within transaction.timeout.ms: {error}");
-            return Failure::Passing(cluster_error(text, true));
+            let text = format!("could not {operation} within transaction.timeout.ms: {error}");
+            return ClusterFailure::Transient(cluster_error(text, true));
         }
         if self.is_fenced() {
-            return Failure::Lasting(cluster_error(TAKEN_OVER, false)); // a retry would fence the other mirror
+            return ClusterFailure::Permanent(cluster_error(FENCED_MESSAGE, false)); // a retry would fence the other mirror
         }
-        judge(what, error, self.said())
+        classify(operation, error, self.connection_error())
     }
 
     /// Returns whether the producer is fenced. The error of the call or record that failed because of the fencing can
@@ -137,38 +141,41 @@ impl Link {
 
     /// Reads all committed checkpoints. A cluster can briefly report an older end offset, for example after a leader
     /// change. The session therefore writes a marker first and reads until it sees that marker.
-    fn read_places(&mut self, goes_on: impl FnMut(Option<String>) -> bool) -> Outcome<HashMap<String, String>> {
+    fn read_checkpoints(
+        &mut self,
+        should_continue: impl FnMut(Option<String>) -> bool,
+    ) -> ClusterResult<HashMap<String, String>> {
         let session = Uuid::new_v4().to_string();
         self.begin()?;
-        self.commit(&[(SESSION.to_owned(), session.clone())], goes_on)?;
-        let failed = |error: KafkaError| self.cluster.failed("read the mirror's checkpoints", &error);
+        self.commit(&[(SESSION_MARKER_KEY.to_owned(), session.clone())], should_continue)?;
+        let classify_error = |error: KafkaError| self.cluster.classify_error("read the mirror's checkpoints", &error);
         let mut all = TopicPartitionList::new();
-        all.add_partition_offset(&self.places_topic, 0, KafkaOffset::Beginning).map_err(failed)?;
-        self.cluster.reader.assign(&all).map_err(failed)?;
-        let mut places = HashMap::new();
-        while places.get(SESSION) != Some(&session) {
-            match self.cluster.reader.poll(ANSWER_MAX) {
+        all.add_partition_offset(&self.checkpoint_topic, 0, KafkaOffset::Beginning).map_err(classify_error)?;
+        self.cluster.consumer.assign(&all).map_err(classify_error)?;
+        let mut checkpoints = HashMap::new();
+        while checkpoints.get(SESSION_MARKER_KEY) != Some(&session) {
+            match self.cluster.consumer.poll(REQUEST_TIMEOUT) {
                 None => {
                     let text = "timed out while reading the mirror's checkpoints";
-                    return Err(Failure::Passing(cluster_error(text, true)));
+                    return Err(ClusterFailure::Transient(cluster_error(text, true)));
                 }
                 Some(Err(KafkaError::PartitionEOF(_))) => {}
                 Some(message) => {
-                    let message = message.map_err(failed)?;
+                    let message = message.map_err(classify_error)?;
                     let text = |bytes: Option<&[u8]>| String::from_utf8(bytes?.to_vec()).ok();
-                    places.extend(text(message.key()).zip(text(message.payload())));
+                    checkpoints.extend(text(message.key()).zip(text(message.payload())));
                 }
             }
         }
-        self.cluster.leave()?;
-        Ok(places)
+        self.cluster.unassign()?;
+        Ok(checkpoints)
     }
 
-    pub(super) fn begin(&mut self) -> Outcome<()> {
+    pub(super) fn begin(&mut self) -> ClusterResult<()> {
         (self.sent, self.began) = (0, Some(SystemClock.uptime()));
-        self.producer.context().refused.lock().clear();
-        *self.producer.context().said.lock() = None;
-        self.producer.begin_transaction().map_err(|error| self.failed("begin a transaction", &error))
+        self.producer.context().failed_records.lock().clear();
+        *self.producer.context().connection_error.lock() = None;
+        self.producer.begin_transaction().map_err(|error| self.classify_error("begin a transaction", &error))
     }
 
     /// Commits a group's offsets in a transaction. A thalweg server syncs such a commit regardless of its
@@ -177,32 +184,32 @@ impl Link {
         &mut self,
         offsets: &TopicPartitionList,
         group: &ConsumerGroupMetadata,
-    ) -> Outcome<()> {
+    ) -> ClusterResult<()> {
         self.begin()?;
         self.producer
-            .send_offsets_to_transaction(offsets, group, ANSWER_MAX)
-            .and_then(|()| self.producer.commit_transaction(ANSWER_MAX))
-            .map_err(|error| self.failed("commit the offsets of a group", &error))
+            .send_offsets_to_transaction(offsets, group, REQUEST_TIMEOUT)
+            .and_then(|()| self.producer.commit_transaction(REQUEST_TIMEOUT))
+            .map_err(|error| self.classify_error("commit the offsets of a group", &error))
     }
 
-    /// Aborts the transaction started by [`begin`](Link::begin).
-    pub(super) fn abort(&self) -> Outcome<()> {
+    /// Aborts the transaction started by [`begin`](OutboundSession::begin).
+    pub(super) fn abort(&self) -> ClusterResult<()> {
         // Drain all delivery reports first, so that they are not attributed to the next transaction's records. One
         // purge is not enough: a batch that was in flight after a rejected one returns to the queue and stays there.
         let empty = |_| {
             self.producer.purge(PurgeConfig::default().queue());
-            self.producer.flush(STEP)
+            self.producer.flush(POLL_TIMEOUT)
         };
-        ask_until(ANSWER_MAX, empty, Result::is_ok).map_err(|error| self.failed("abort", &error))?;
-        self.producer.abort_transaction(ANSWER_MAX).map_err(|error| self.failed("abort", &error))
+        retry_until(REQUEST_TIMEOUT, empty, Result::is_ok).map_err(|error| self.classify_error("abort", &error))?;
+        self.producer.abort_transaction(REQUEST_TIMEOUT).map_err(|error| self.classify_error("abort", &error))
     }
 
     /// Sends a record in the open transaction, tagged with its index in that transaction.
-    pub(super) fn send(&mut self, topic: &str, partition: i32, record: &Record<'_>) -> Outcome<()> {
+    pub(super) fn send(&mut self, topic: &str, partition: i32, record: &Record<'_>) -> ClusterResult<()> {
         let mut out = BaseRecord::with_opaque_to(topic, self.sent).partition(partition);
         (out.key, out.payload) = (record.key(), record.value());
         out.timestamp = Some(record.timestamp()).filter(|time| *time != NO_TIMESTAMP);
-        let mut headers = record.headers().filter(|header| header.key() != PLACE).peekable();
+        let mut headers = record.headers().filter(|header| header.key() != RESUME_OFFSET_HEADER).peekable();
         if headers.peek().is_some() {
             let all = headers.fold(OwnedHeaders::new(), |all, header| {
                 all.insert(Header { key: &header.key(), value: header.value() })
@@ -211,22 +218,26 @@ impl Link {
         }
         self.enqueue(out)?;
         self.sent += 1;
-        if self.sent.is_multiple_of(TOLD_EVERY) {
+        if self.sent.is_multiple_of(RECORDS_PER_POLL) {
             self.producer.poll(Duration::ZERO); // otherwise all delivery reports pile up until the commit
         }
         Ok(())
     }
 
-    fn enqueue(&self, mut record: BaseRecord<'_, [u8], [u8], usize>) -> Outcome<()> {
+    fn enqueue(&self, mut record: BaseRecord<'_, [u8], [u8], usize>) -> ClusterResult<()> {
         let mut was_empty = false;
         loop {
             let (error, again) = match self.producer.send(record) {
                 Ok(()) => return Ok(()),
-                Err(refused) => refused,
+                Err(rejected) => rejected,
             };
             let too_large = |setting: &str| {
                 let why = format!("it is larger than the mirror's {setting}");
-                Err(Failure::Refused(vec![Refused { number: again.delivery_opaque, why, fault: Fault::Other }]))
+                Err(ClusterFailure::Rejected(vec![RejectedRecord {
+                    index: again.delivery_opaque,
+                    reason: why,
+                    cause: RejectionCause::Other,
+                }]))
             };
             match error {
                 KafkaError::MessageProduction(RDKafkaErrorCode::MessageSizeTooLarge) => {
@@ -236,17 +247,17 @@ impl Link {
                     return too_large("queue.buffering.max.kbytes");
                 }
                 KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull) => {
-                    self.producer.poll(STEP);
-                    self.check_refused()?;
+                    self.producer.poll(POLL_TIMEOUT);
+                    self.check_delivery_reports()?;
                     was_empty = self.producer.in_flight_count() == 0;
                 }
                 error => {
                     // The transaction has failed. The cause arrives with the delivery reports of its records.
-                    for _ in 0..TOLD_WITHIN {
-                        self.producer.poll(STEP);
-                        self.check_refused()?;
+                    for _ in 0..MAX_FAILURE_POLLS {
+                        self.producer.poll(POLL_TIMEOUT);
+                        self.check_delivery_reports()?;
                     }
-                    return Err(self.failed("send", &error));
+                    return Err(self.classify_error("send", &error));
                 }
             }
             record = again;
@@ -254,16 +265,16 @@ impl Link {
     }
 
     /// Fails if the delivery reports so far show a rejected record or any other failure, even a transient one.
-    fn check_refused(&self) -> Outcome<()> {
+    fn check_delivery_reports(&self) -> ClusterResult<()> {
         use RDKafkaErrorCode::{
             InvalidMessage, InvalidMessageSize, InvalidRecord, InvalidTimestamp, MessageSizeTooLarge, PolicyViolation,
             PurgeInflight, PurgeQueue,
         };
 
         if self.is_fenced() {
-            return Err(self.failed("send", &KafkaError::MessageProduction(RDKafkaErrorCode::Fenced)));
+            return Err(self.classify_error("send", &KafkaError::MessageProduction(RDKafkaErrorCode::Fenced)));
         }
-        let refused = self.producer.context().refused.lock();
+        let rejected = self.producer.context().failed_records.lock();
         let why = |code: &RDKafkaErrorCode| match code {
             MessageSizeTooLarge | InvalidMessageSize => Some("it is larger than the topic's max.message.bytes there"),
             InvalidRecord => Some("the topic does not take such a record; one that is compacted needs a key"),
@@ -273,24 +284,26 @@ impl Link {
             InvalidMessage | PolicyViolation => Some("the cluster does not take such a record"),
             _ => None,
         };
-        let records = refused.iter().filter_map(|(number, code, has_key)| {
+        let records = rejected.iter().filter_map(|(number, code, has_key)| {
             let why = format!("{} ({code})", why(code)?);
             let fault = match code {
-                InvalidRecord if !has_key => Fault::NoKey,
-                InvalidTimestamp => Fault::Time,
-                _ => Fault::Other,
+                InvalidRecord if !has_key => RejectionCause::MissingKey,
+                InvalidTimestamp => RejectionCause::InvalidTimestamp,
+                _ => RejectionCause::Other,
             };
-            Some(Refused { number: *number, why, fault })
+            Some(RejectedRecord { index: *number, reason: why, cause: fault })
         });
         let records: Vec<_> = records.collect();
         if !records.is_empty() {
-            return Err(Failure::Refused(records));
+            return Err(ClusterFailure::Rejected(records));
         }
         // A purged record is a side effect of another record's failure, whose report may arrive later.
-        match refused.iter().map(|(_, code, _)| code).find(|code| !matches!(code, PurgeQueue | PurgeInflight)) {
-            None if refused.is_empty() || self.producer.in_flight_count() != 0 => Ok(()),
-            None => Err(Failure::Refused(Vec::new())),
-            Some(code) => Err(judge("send", &KafkaError::MessageProduction(*code), self.producer.context().said())),
+        match rejected.iter().map(|(_, code, _)| code).find(|code| !matches!(code, PurgeQueue | PurgeInflight)) {
+            None if rejected.is_empty() || self.producer.in_flight_count() != 0 => Ok(()),
+            None => Err(ClusterFailure::Rejected(Vec::new())),
+            Some(code) => {
+                Err(classify("send", &KafkaError::MessageProduction(*code), self.producer.context().connection_error()))
+            }
         }
     }
 
@@ -298,29 +311,30 @@ impl Link {
     /// connection error, and gives up if it returns `false`.
     pub(super) fn commit(
         &mut self,
-        places: &[(String, String)],
-        mut goes_on: impl FnMut(Option<String>) -> bool,
-    ) -> Outcome<()> {
-        for (key, place) in places {
-            let record = BaseRecord::with_opaque_to(&self.places_topic, usize::MAX).partition(0);
-            self.enqueue(record.key(key.as_bytes()).payload(place.as_bytes()))?;
+        checkpoints: &[(String, String)],
+        mut should_continue: impl FnMut(Option<String>) -> bool,
+    ) -> ClusterResult<()> {
+        for (key, checkpoint) in checkpoints {
+            let record = BaseRecord::with_opaque_to(&self.checkpoint_topic, usize::MAX).partition(0);
+            self.enqueue(record.key(key.as_bytes()).payload(checkpoint.as_bytes()))?;
         }
-        let mut moments = 0..MOMENTS;
+        let mut fast_polls = 0..MAX_FAST_POLLS;
         while self.producer.in_flight_count() != 0 {
-            flush(&self.producer, MOMENT);
-            self.producer.poll(moments.next().map_or(STEP, |_| MOMENT)); // always blocks for the full timeout
-            self.check_refused()?;
-            let said = self.producer.context().said();
-            if !goes_on(said.clone()) {
-                let text = said.map_or(SILENCE.to_owned(), |said| format!("could not send: {said}"));
-                return Err(Failure::Passing(cluster_error(text, true)));
+            flush(&self.producer, FAST_POLL_TIMEOUT);
+            self.producer.poll(fast_polls.next().map_or(POLL_TIMEOUT, |_| FAST_POLL_TIMEOUT)); // always blocks for the full timeout
+            self.check_delivery_reports()?;
+            let connection_error = self.producer.context().connection_error();
+            if !should_continue(connection_error.clone()) {
+                let text = connection_error
+                    .map_or(NO_RESPONSE.to_owned(), |connection_error| format!("could not send: {connection_error}"));
+                return Err(ClusterFailure::Transient(cluster_error(text, true)));
             }
         }
-        self.check_refused()?;
-        if !self.producer.context().refused.lock().is_empty() {
-            return Err(Failure::Refused(Vec::new())); // purged records: log lines also count as in flight
+        self.check_delivery_reports()?;
+        if !self.producer.context().failed_records.lock().is_empty() {
+            return Err(ClusterFailure::Rejected(Vec::new())); // purged records: log lines also count as in flight
         }
         // If this fails, the next session learns from the checkpoints whether the commit succeeded.
-        self.producer.commit_transaction(ANSWER_MAX).map_err(|error| self.failed("commit", &error))
+        self.producer.commit_transaction(REQUEST_TIMEOUT).map_err(|error| self.classify_error("commit", &error))
     }
 }

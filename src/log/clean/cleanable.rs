@@ -4,17 +4,17 @@ use std::io;
 use std::time::Duration;
 
 use crate::error::Result;
-use crate::log::fetch::read::Unreadable;
+use crate::log::fetch::read::SegmentReadError;
 use crate::log::log::Log;
 use crate::log::retention::delete_segments::largest_timestamp;
-use crate::log::view::View;
+use crate::log::view::SegmentList;
 use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp};
 
 /// The range of a log that compaction may clean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cleanable {
+pub(crate) struct CleanableRange {
     /// The first offset that has not been compacted yet.
     pub(crate) first_dirty: Offset,
     /// Base offset of the first segment that must not be compacted.
@@ -27,7 +27,7 @@ pub(crate) struct Cleanable {
     pub(crate) is_overdue: bool,
 }
 
-impl Cleanable {
+impl CleanableRange {
     /// Returns the fraction of the bytes that are dirty, from 0 to 1.
     pub(crate) fn dirty_ratio(&self) -> f64 {
         let all = self.clean_bytes + self.dirty_bytes;
@@ -42,16 +42,16 @@ impl Cleanable {
 /// # Errors
 ///
 /// An I/O error if a segment cannot be opened to read its timestamps.
-pub(in crate::log) fn cleanable(log: &Log, now: Timestamp) -> Result<Option<Cleanable>> {
+pub(in crate::log) fn cleanable(log: &Log, now: Timestamp) -> Result<Option<CleanableRange>> {
     let is_writable = log.failure.get().is_none() && log.view.damaged().is_empty();
-    if !log.config().get_cleanup_policy().compacts() || !is_writable || log.cleaning.is_stopped() {
+    if !log.config().get_cleanup_policy().compacts() || !is_writable || log.cleaner_state.is_stopped() {
         return Ok(None);
     }
     let view = log.view.load_full();
     let first_dirty = first_dirty_offset(log, &view);
     let (mut end, mut clean_bytes, mut dirty_bytes) = (first_dirty, 0, 0);
     let mut oldest = Timestamp::MAX;
-    for (segment, next_base) in finished(log, &view) {
+    for (segment, next_base) in stable_segments(log, &view) {
         let bytes = u64::from(segment.written().file_pos);
         if next_base <= first_dirty {
             clean_bytes += bytes;
@@ -67,20 +67,23 @@ pub(in crate::log) fn cleanable(log: &Log, now: Timestamp) -> Result<Option<Clea
     }
     let lag_max = log.config().get_max_compaction_lag();
     let is_overdue = dirty_bytes > 0 && oldest < now.saturating_sub(millis(lag_max));
-    Ok(Some(Cleanable { first_dirty, end, clean_bytes, dirty_bytes, is_overdue }))
+    Ok(Some(CleanableRange { first_dirty, end, clean_bytes, dirty_bytes, is_overdue }))
 }
 
 /// Returns the offset at which the last compaction ended, or the log start offset if that lies outside the log.
-fn first_dirty_offset(log: &Log, view: &View) -> Offset {
-    let offset = log.cleaning.offset();
+fn first_dirty_offset(log: &Log, view: &SegmentList) -> Offset {
+    let offset = log.cleaner_state.offset();
     let log_start = log.log_start();
     if (log_start..=view.log_end()).contains(&offset) { offset } else { log_start }
 }
 
 /// Returns the sealed segments below both the recovery point and the last stable offset, each with the base offset of
 /// its successor. No append, crash or transaction marker can change them.
-pub(super) fn finished<'a>(log: &Log, view: &'a View) -> impl Iterator<Item = (&'a Arc<Segment>, Offset)> + use<'a> {
-    let stable = log.open_transactions.stable_below(view.high_watermark().1.offset);
+pub(super) fn stable_segments<'a>(
+    log: &Log,
+    view: &'a SegmentList,
+) -> impl Iterator<Item = (&'a Arc<Segment>, Offset)> + use<'a> {
+    let stable = log.open_transactions.last_stable_offset(view.high_watermark().1.offset);
     let end = log.checkpointer.recovery_point().min(stable);
     let next_bases = view.segments().iter().skip(1).map(|next| next.base());
     view.segments().iter().zip(next_bases).take_while(move |(segment, next)| *next <= end && segment.is_sealed())
@@ -92,7 +95,7 @@ fn is_too_young(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> Result<boo
     if lag_min.is_zero() {
         return Ok(false);
     }
-    let now = log.place.usage.expiry_time(now);
+    let now = log.context.usage.expiry_time(now);
     Ok(now.saturating_sub(millis(lag_min)) < largest_timestamp(segment, now))
 }
 
@@ -101,8 +104,8 @@ fn first_timestamp(log: &Log, segment: &Arc<Segment>) -> Result<Option<Timestamp
     if millis(log.config().get_max_compaction_lag()) == Timestamp::MAX {
         return Ok(None);
     }
-    let refused = |error: io::Error| log.unreadable(segment, segment.base(), Unreadable::Io(error));
-    Ok(segment.reader().map_err(refused)?.first_timestamp(segment.written()))
+    let io_error = |error: io::Error| log.read_error(segment, segment.base(), SegmentReadError::Io(error));
+    Ok(segment.reader().map_err(io_error)?.first_timestamp(segment.written()))
 }
 
 /// Converts a duration to milliseconds, saturating at `Timestamp::MAX`.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::tests::*;
 use super::*;
-use crate::log::{Checkpoint, LeftBy, Log};
-use crate::segment::Replacement;
+use crate::log::{Checkpoint, LastShutdown, Log};
+use crate::segment::ReplacementSegment;
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Cut, RealDisk, SimulatedDisk, Survival};
 
@@ -19,22 +19,23 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
     let (data, after) = (dir.path().join("data"), dir.path().join("after"));
     std::fs::create_dir(&data).unwrap();
     let disk = SimulatedDisk::new();
-    let log = Log::open(place(&data, Arc::new(disk.clone()), config()), LeftBy::Crash).unwrap().0;
-    a_hundred(&log);
+    let log = Log::open(context(&data, Arc::new(disk.clone()), config()), LastShutdown::Crash).unwrap().0;
+    append_hundred_values(&log);
     log.seal_rolled().unwrap();
     let view = log.view.load_full();
-    let of_three: Vec<_> = cleanable::finished(&log, &view).take(3).collect();
-    let segments = of_three.iter().map(|(segment, _)| Arc::clone(segment)).collect();
-    let group = swap::Group { segments, next_base: of_three[2].1 };
-    drop(of_three);
+    let first_three: Vec<_> = cleanable::stable_segments(&log, &view).take(3).collect();
+    let segments = first_three.iter().map(|(segment, _)| Arc::clone(segment)).collect();
+    let group = swap::SegmentGroup { segments, next_base: first_three[2].1 };
+    drop(first_three);
     drop(view);
     let cleaner = Cleaner::begin(&log).unwrap();
     cleaner.allow_gaps_below(group.next_base).unwrap();
-    let of_group = |log: &Log| read(log).into_iter().filter(|row| row.0 < group.next_base).collect::<Vec<_>>();
-    let old = of_group(&log);
+    let group_records = |log: &Log| read(log).into_iter().filter(|row| row.0 < group.next_base).collect::<Vec<_>>();
+    let old = group_records(&log);
     let mut replacements = Vec::new();
     for segment in &group.segments {
-        let mut replacement = Replacement::create(log.new_segment_place(segment.base()), &log.place.reserve).unwrap();
+        let mut replacement =
+            ReplacementSegment::create(log.new_segment_context(segment.base()), &log.context.reserve).unwrap();
         let file = cleaner.open_for_cleaning(segment).unwrap();
         let copied = cleaner.scan_for_cleaning(segment, &*file, &|_| true, |_, batch| {
             if batch.next_offset() == segment.written().offset || batch.base_offset() % 2 == 0 {
@@ -46,13 +47,13 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
         replacement.finish(0, false).unwrap();
         replacements.push(replacement);
     }
-    let began = disk.operations();
+    let first_operation = disk.operations();
     cleaner.replace(&group, replacements, DAY).unwrap();
     drop(cleaner);
-    let new = of_group(&log);
+    let new = group_records(&log);
     assert!(new.len() < old.len());
     let (mut old_count, mut new_count, mut opened) = (0, 0, BTreeMap::new());
-    for (at, seed) in (began..=disk.operations()).flat_map(|at| (0..100).map(move |seed| (at, seed))) {
+    for (at, seed) in (first_operation..=disk.operations()).flat_map(|at| (0..100).map(move |seed| (at, seed))) {
         // `OldNames` is excluded, because recovery then decides on each new segment separately. The `revived` fault
         // search shows that no record is lost in that case.
         let survival = Survival::ALL.get(seed as usize).copied().filter(|survival| *survival != Survival::OldNames);
@@ -62,7 +63,7 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
         // Most seeds produce the same files, so the result of recovery is cached.
         let found = opened.entry(survived.content()).or_insert_with(|| {
             assert!(survived.write(&data, &after).unwrap());
-            let found = of_group(&open(&after, config()));
+            let found = group_records(&open(&after, config()));
             std::fs::remove_dir_all(&after).unwrap();
             found
         });
@@ -81,18 +82,18 @@ fn failed_checkpoint_write_does_not_allow_offset_gaps() {
     for changes in 0..40 {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open_faulty(dir.path(), config());
-        a_hundred(&log);
+        append_hundred_values(&log);
         log.seal_rolled().unwrap();
         let latest = |log: &Log| read(log).into_iter().map(|(_, sent)| sent).collect::<BTreeMap<_, _>>();
         let all = latest(&log);
         *faults.next_create.lock() = Some(std::io::ErrorKind::WouldBlock);
         let error = log.clean(MEMORY, DAY, &|_| true).unwrap_err();
         assert!(error.is_retriable() && log.check_failure().is_ok(), "{error}");
-        faults.breaks.store(true, Ordering::SeqCst);
+        faults.keeps_failing.store(true, Ordering::SeqCst);
         *faults.changes_left.lock() = Some(changes);
         let _ = log.clean(MEMORY, DAY, &|_| true);
         drop(log);
-        let opened = Log::open(place(dir.path(), Arc::new(RealDisk::default()), config()), LeftBy::Crash);
+        let opened = Log::open(context(dir.path(), Arc::new(RealDisk::default()), config()), LastShutdown::Crash);
         match opened {
             Err(error) => bad.push((changes, error.to_string())),
             Ok((log, recovery)) => {
@@ -111,7 +112,7 @@ fn failed_checkpoint_write_does_not_allow_offset_gaps() {
 fn checkpoint_during_compaction_does_not_cover_unsealed_segments() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
-    a_hundred(&log);
+    append_hundred_values(&log);
     log.seal_rolled().unwrap();
     let once = std::cell::Cell::new(false);
     log.clean(MEMORY, DAY, &|_| {
@@ -141,8 +142,8 @@ fn read_only_log_ignores_preallocated_tail_after_roll_during_compaction() {
         true
     })
     .unwrap();
-    let place = place(dir.path(), Arc::new(RealDisk::default()), config);
-    let reader = Log::open_read_only(place).unwrap();
+    let context = context(dir.path(), Arc::new(RealDisk::default()), config);
+    let reader = Log::open_read_only(context).unwrap();
     let sizes = |log: &Log| {
         let view = log.view.load_full();
         view.segments().iter().map(|segment| (segment.base(), segment.written().file_pos)).collect::<Vec<_>>()

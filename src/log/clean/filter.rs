@@ -6,100 +6,100 @@ use std::ops::ControlFlow;
 use foldhash::fast::RandomState;
 
 use super::cleanable::millis;
-use super::cleaner::{Cleaned, Cleaner, Halt, Pace};
+use super::cleaner::{Cleaner, CleanerAbort, CleanerStats, CleanerThrottle};
 use super::finished_jobs::UnfinishedOffsets;
-use super::key_scan::Survey;
+use super::key_scan::KeyScan;
 use super::offset_map::OffsetMap;
-use super::output::Output;
-use super::swap::Group;
-use crate::log::producer::aborted_txns::{Fate, read_marker};
-use crate::log::producer::manager::LastOfProducer;
-use crate::record::{Batch, BatchHeader, ControlType, Record, Thinned, Thinner, Thinning};
+use super::output::CleanerOutput;
+use super::swap::SegmentGroup;
+use crate::log::producer::aborted_txns::{BatchDisposition, read_marker};
+use crate::log::producer::manager::LastProducerBatch;
+use crate::record::{Batch, BatchFilter, BatchHeader, ControlType, FilterOptions, FilteredBatch, Record};
 use crate::segment::{Segment, bad_offsets, follows};
 use crate::sync::Arc;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
 /// The state that decides which records are retained, carried from the first segment of a run to the last.
-pub(super) struct Copying {
-    survey: Survey,
+pub(super) struct RecordFilter {
+    key_scan: KeyScan,
     /// If set, exactly these offsets are retained, regardless of keys and tombstones.
     unfinished: Option<UnfinishedOffsets>,
     /// The sorted offsets of the dirty records to retain, relative to the first dirty offset.
-    survivors: Vec<u32>,
+    retained_offsets: Vec<u32>,
     /// Number of retained offsets that precede the current batch.
-    passed: usize,
+    retained_cursor: usize,
     /// The ordinal of the next record, if the keys were spilled to a file.
-    number: u32,
+    next_ordinal: u32,
     now: Timestamp,
     /// Tombstones whose delete horizon is not after this time are removed.
     expiry_time: Timestamp,
     /// The delete horizon for tombstones that do not have one yet.
-    horizon: Timestamp,
+    delete_horizon: Timestamp,
     /// The last batch of each producer.
-    producers: HashMap<i64, LastOfProducer, RandomState>,
+    producers: HashMap<i64, LastProducerBatch, RandomState>,
     /// Producers for which a transactional batch has been seen since their last marker.
     in_transaction: HashSet<i64, RandomState>,
-    thinner: Thinner,
+    thinner: BatchFilter,
 }
 
 /// A batch with its file position, and whether it is the last batch of its segment group.
-struct Placed<'a> {
+struct PositionedBatch<'a> {
     file_pos: FilePos,
     batch: &'a Batch<'a>,
     is_last: bool,
 }
 
-impl Copying {
+impl RecordFilter {
     /// Returns the end (exclusive) of the offsets that the first pass has scanned.
     pub(super) fn end(&self) -> Offset {
-        self.survey.end
+        self.key_scan.end
     }
 
     /// Estimates the retained bytes of a segment that ends before `next_base`, assuming records of equal size.
     pub(super) fn expected_bytes(&self, segment: &Segment, next_base: Offset) -> u64 {
         let (base, bytes) = (segment.base(), u64::from(segment.written().file_pos));
         let expected =
-            |staying: u64, all: u64| (u128::from(bytes) * u128::from(staying)).div_ceil(u128::from(all)) as u64;
-        if let Some(superseded) = &self.survey.superseded {
-            let numbers = superseded.numbers(base);
-            let staying = numbers.clone().filter(|number| !superseded.has(*number)).count();
-            return if numbers.is_empty() { bytes } else { expected(staying as u64, numbers.len() as u64) };
+            |retained: u64, all: u64| (u128::from(bytes) * u128::from(retained)).div_ceil(u128::from(all)) as u64;
+        if let Some(superseded) = &self.key_scan.superseded {
+            let numbers = superseded.ordinals(base);
+            let retained = numbers.clone().filter(|next_ordinal| !superseded.contains(*next_ordinal)).count();
+            return if numbers.is_empty() { bytes } else { expected(retained as u64, numbers.len() as u64) };
         }
-        if base < self.survey.first_dirty {
+        if base < self.key_scan.first_dirty {
             return bytes;
         }
         let before = |offset: Offset| {
-            let relative = u32::try_from(offset.min(self.survey.end) - self.survey.first_dirty).unwrap_or(u32::MAX);
-            self.survivors.partition_point(|survivor| *survivor < relative) as u64
+            let relative = u32::try_from(offset.min(self.key_scan.end) - self.key_scan.first_dirty).unwrap_or(u32::MAX);
+            self.retained_offsets.partition_point(|survivor| *survivor < relative) as u64
         };
-        let unknown = next_base.saturating_sub(self.survey.end).max(0) as u64;
+        let unknown = next_base.saturating_sub(self.key_scan.end).max(0) as u64;
         expected(before(next_base) - before(base) + unknown, (next_base - base).max(1) as u64)
     }
 
     /// Returns whether any dirty offset in `first..=last` is retained. Ranges must be queried in ascending order.
-    fn has_survivor(&mut self, first: Offset, last: Offset) -> bool {
+    fn is_any_retained(&mut self, first: Offset, last: Offset) -> bool {
         if let Some(unfinished) = &self.unfinished {
             return 0 < unfinished.count(first..last + 1);
         }
-        let relative = |offset: Offset| u32::try_from(offset - self.survey.first_dirty).unwrap_or(u32::MAX);
+        let relative = |offset: Offset| u32::try_from(offset - self.key_scan.first_dirty).unwrap_or(u32::MAX);
         let (first, last) = (relative(first), relative(last));
-        while self.survivors.get(self.passed).is_some_and(|survivor| *survivor < first) {
-            self.passed += 1;
+        while self.retained_offsets.get(self.retained_cursor).is_some_and(|survivor| *survivor < first) {
+            self.retained_cursor += 1;
         }
-        self.survivors.get(self.passed).is_some_and(|survivor| *survivor <= last)
+        self.retained_offsets.get(self.retained_cursor).is_some_and(|survivor| *survivor <= last)
     }
 
-    /// Returns whether no later record has the same key. `number` is the record's ordinal, which is used only with
+    /// Returns whether no later record has the same key. `next_ordinal` is the record's ordinal, which is used only with
     /// spilled keys.
-    fn is_latest(&mut self, record: &Record<'_>, number: u32) -> bool {
+    fn is_latest(&mut self, record: &Record<'_>, next_ordinal: u32) -> bool {
         let Some(key) = record.key() else { return false }; // records without a key are dropped
-        if let Some(superseded) = &self.survey.superseded {
-            return !superseded.has(number);
+        if let Some(superseded) = &self.key_scan.superseded {
+            return !superseded.contains(next_ordinal);
         }
-        if self.survey.first_dirty <= record.offset() {
-            return self.has_survivor(record.offset(), record.offset());
+        if self.key_scan.first_dirty <= record.offset() {
+            return self.is_any_retained(record.offset(), record.offset());
         }
-        self.survey.last.get(self.survey.last.hash(key)).is_none()
+        self.key_scan.offset_map.get(self.key_scan.offset_map.hash(key)).is_none()
     }
 
     /// Returns whether the batch header must be retained because it carries the last sequence number or epoch of a
@@ -115,20 +115,20 @@ impl Copying {
     }
 
     /// Returns whether the header alone shows that the whole batch can be dropped.
-    fn is_gone(&mut self, header: &BatchHeader, is_last: bool) -> bool {
+    fn can_drop_batch(&mut self, header: &BatchHeader, is_last: bool) -> bool {
         let is_plain_and_known = !header.is_control()
             && !header.is_transactional()
-            && self.survey.first_dirty <= header.base_offset()
-            && header.last_offset() < self.survey.end;
+            && self.key_scan.first_dirty <= header.base_offset()
+            && header.last_offset() < self.key_scan.end;
         is_plain_and_known
             && !is_last
             && !self.is_last_of_producer(header)
-            && !self.has_survivor(header.base_offset(), header.last_offset())
+            && !self.is_any_retained(header.base_offset(), header.last_offset())
     }
 
     /// Returns whether a transaction marker is obsolete because no batch of its transaction was seen. Follows Kafka's
     /// `CleanedTransactionMetadata.onControlBatchRead`.
-    fn ends_nothing(&mut self, marker: &Batch<'_>) -> Result<bool, Halt> {
+    fn is_marker_obsolete(&mut self, marker: &Batch<'_>) -> Result<bool, CleanerAbort> {
         Ok(match read_marker(marker)? {
             None => true,
             Some(ControlType::Abort | ControlType::Commit) => {
@@ -140,20 +140,20 @@ impl Copying {
 }
 
 impl Cleaner<'_> {
-    pub(super) fn begin_copying(&self, survey: Survey, now: Timestamp) -> Result<Copying, Halt> {
-        let survivors = survey.last.offsets();
-        let horizon = now.saturating_add(millis(self.log.config().get_delete_retention()));
-        let producers = self.log.writer.lock().producers().last_of_producers(self.log, now)?;
-        let (in_transaction, thinner) = (HashSet::default(), Thinner::default());
-        Ok(Copying {
-            survey,
+    pub(super) fn compaction_filter(&self, key_scan: KeyScan, now: Timestamp) -> Result<RecordFilter, CleanerAbort> {
+        let retained_offsets = key_scan.offset_map.offsets();
+        let delete_horizon = now.saturating_add(millis(self.log.config().get_delete_retention()));
+        let producers = self.log.writer.lock().producers().last_batches(self.log, now)?;
+        let (in_transaction, thinner) = (HashSet::default(), BatchFilter::default());
+        Ok(RecordFilter {
+            key_scan,
             unfinished: None,
-            survivors,
-            passed: 0,
-            number: 0,
+            retained_offsets,
+            retained_cursor: 0,
+            next_ordinal: 0,
             now,
-            expiry_time: self.log.place.usage.expiry_time(now),
-            horizon,
+            expiry_time: self.log.context.usage.expiry_time(now),
+            delete_horizon,
             producers,
             in_transaction,
             thinner,
@@ -161,14 +161,15 @@ impl Cleaner<'_> {
     }
 
     /// Creates a filter that retains only the `unfinished` records below `end`.
-    pub(super) fn begin_removing_finished(
+    pub(super) fn finished_jobs_filter(
         &self,
         unfinished: &UnfinishedOffsets,
         end: Offset,
         now: Timestamp,
-    ) -> Result<Copying, Halt> {
-        let survey = Survey { last: OffsetMap::new(0, 0, 0.5), first_dirty: 0, end, bytes: 0, superseded: None };
-        Ok(Copying { unfinished: Some(unfinished.clone()), ..self.begin_copying(survey, now)? })
+    ) -> Result<RecordFilter, CleanerAbort> {
+        let key_scan =
+            KeyScan { offset_map: OffsetMap::new(0, 0, 0.5), first_dirty: 0, end, bytes: 0, superseded: None };
+        Ok(RecordFilter { unfinished: Some(unfinished.clone()), ..self.compaction_filter(key_scan, now)? })
     }
 
     /// Compacts as many leading `segments` as are expected to fit into one segment, replaces them, and returns their
@@ -178,14 +179,14 @@ impl Cleaner<'_> {
     pub(super) fn clean_group(
         &self,
         segments: &[(Arc<Segment>, Offset)],
-        copying: &mut Copying,
-        cleaned: &mut Cleaned,
-        pace: &Pace<'_>,
-    ) -> Result<usize, Halt> {
+        filter: &mut RecordFilter,
+        stats: &mut CleanerStats,
+        throttle: &CleanerThrottle<'_>,
+    ) -> Result<usize, CleanerAbort> {
         let Some((first, _)) = segments.first() else { return Ok(0) };
-        let mut output = Output::new(self, first, pace);
-        let before = *cleaned;
-        let mut group = Group { segments: Vec::new(), next_base: first.base() };
+        let mut output = CleanerOutput::new(self, first, throttle);
+        let before = *stats;
+        let mut group = SegmentGroup { segments: Vec::new(), next_base: first.base() };
         for (number, (segment, next_base)) in segments.iter().enumerate() {
             if number > 0 {
                 output.skip()?; // only a single segment can be left unchanged
@@ -193,13 +194,13 @@ impl Cleaner<'_> {
             group.segments.push(Arc::clone(segment));
             group.next_base = *next_base;
             let next = segments.get(number + 1).filter(|(next, end)| {
-                let expected = copying.expected_bytes(segment, *next_base) + copying.expected_bytes(next, *end);
+                let expected = filter.expected_bytes(segment, *next_base) + filter.expected_bytes(next, *end);
                 let has_batches = next.written().file_pos > 0; // the last batch marks the end of the group
                 has_batches
                     && output.len() + expected <= u64::from(self.log.segment_bytes())
                     && end - 1 - first.base() <= Offset::from(i32::MAX)
             });
-            self.clean_segment(segment, next.is_none(), copying, &mut output, cleaned, pace)?;
+            self.clean_segment(segment, next.is_none(), filter, &mut output, stats, throttle)?;
             if next.is_none() {
                 break;
             }
@@ -207,12 +208,12 @@ impl Cleaner<'_> {
         let count = group.segments.len();
         let replacements = output.finish(segments.get(count - 1).map_or(first, |(last, _)| last))?;
         if replacements.is_empty() {
-            *cleaned = Cleaned { bytes_read: cleaned.bytes_read, ..before };
+            *stats = CleanerStats { bytes_read: stats.bytes_read, ..before };
             return Ok(count);
         }
-        let (before, after) = self.replace(&group, replacements, copying.now)?;
-        cleaned.bytes_written += after;
-        cleaned.bytes_removed += before.saturating_sub(after);
+        let (before, after) = self.replace(&group, replacements, filter.now)?;
+        stats.bytes_written += after;
+        stats.bytes_removed += before.saturating_sub(after);
         Ok(count)
     }
 
@@ -220,25 +221,25 @@ impl Cleaner<'_> {
         &self,
         segment: &Arc<Segment>,
         is_last: bool,
-        copying: &mut Copying,
-        output: &mut Output<'_>,
-        cleaned: &mut Cleaned,
-        pace: &Pace<'_>,
-    ) -> Result<(), Halt> {
-        if copying.survey.first_dirty <= segment.base() {
+        filter: &mut RecordFilter,
+        output: &mut CleanerOutput<'_>,
+        stats: &mut CleanerStats,
+        throttle: &CleanerThrottle<'_>,
+    ) -> Result<(), CleanerAbort> {
+        if filter.key_scan.first_dirty <= segment.base() {
             output.is_cold = false;
-            return self.copy_dirty(segment, is_last, copying, output, cleaned, pace);
+            return self.filter_dirty_segment(segment, is_last, filter, output, stats, throttle);
         }
-        if let Some(superseded) = &copying.survey.superseded {
-            copying.number = superseded.numbers(segment.base()).start;
+        if let Some(superseded) = &filter.key_scan.superseded {
+            filter.next_ordinal = superseded.ordinals(segment.base()).start;
         }
         let (end, file) = (segment.written().file_pos, self.open_for_cleaning(segment)?);
         let is_cold = file.is_cold();
         output.is_cold &= is_cold;
-        self.scan_for_cleaning(segment, &*file, pace, |file_pos, batch| {
-            cleaned.bytes_read += batch.size() as u64;
+        self.scan_for_cleaning(segment, &*file, throttle, |file_pos, batch| {
+            stats.bytes_read += batch.size() as u64;
             let is_last = is_last && file_pos + batch.size() as FilePos == end;
-            self.copy(Placed { file_pos, batch, is_last }, copying, output, cleaned)?;
+            self.filter_batch(PositionedBatch { file_pos, batch, is_last }, filter, output, stats)?;
             Ok(ControlFlow::Continue(()))
         })?;
         if is_cold {
@@ -250,100 +251,107 @@ impl Cleaner<'_> {
 
     /// Filters a segment that the first pass has scanned. Only batches that may contain retained records are read
     /// again.
-    fn copy_dirty(
+    fn filter_dirty_segment(
         &self,
         segment: &Arc<Segment>,
         is_last: bool,
-        copying: &mut Copying,
-        output: &mut Output<'_>,
-        cleaned: &mut Cleaned,
-        pace: &Pace<'_>,
-    ) -> Result<(), Halt> {
+        filter: &mut RecordFilter,
+        output: &mut CleanerOutput<'_>,
+        stats: &mut CleanerStats,
+        throttle: &CleanerThrottle<'_>,
+    ) -> Result<(), CleanerAbort> {
         let end = segment.written();
-        let reader = segment.reader().map_err(|error| self.not_read(segment, error))?;
+        let reader = segment.reader().map_err(|error| self.on_read_error(segment, error))?;
         let (mut headers, mut file_pos, mut expected) = (reader.headers(end), 0, segment.base());
-        while let Some(header) = headers.at(file_pos).map_err(|failure| self.not_found(segment, failure))? {
+        while let Some(header) = headers.at(file_pos).map_err(|failure| self.on_read_failure(segment, failure))? {
             if !follows(header, expected, self.log.gaps_below()) {
-                return Err(self.at(segment, file_pos, bad_offsets(header).into()));
+                return Err(self.with_location(segment, file_pos, bad_offsets(header).into()));
             }
             expected = header.next_offset();
             let next = file_pos + header.size() as FilePos;
             let is_last = is_last && next == end.file_pos;
-            if copying.is_gone(header, is_last) {
-                cleaned.records_removed += header.record_count() as u64;
+            if filter.can_drop_batch(header, is_last) {
+                stats.records_removed += header.record_count() as u64;
                 output.skip()?;
                 file_pos = next;
                 continue;
             }
-            if !self.goes_on(pace, header.size()) {
-                return Err(Halt::Over);
+            if !self.should_continue(throttle, header.size()) {
+                return Err(CleanerAbort::Cancelled);
             }
-            cleaned.bytes_read += header.size() as u64;
-            let bytes = reader.batch_bytes(file_pos, header).map_err(|error| self.not_read(segment, error))?;
-            let batch = Batch::first(&bytes).map_err(|malformed| self.at(segment, file_pos, malformed.into()))?;
+            stats.bytes_read += header.size() as u64;
+            let bytes = reader.batch_bytes(file_pos, header).map_err(|error| self.on_read_error(segment, error))?;
+            let batch =
+                Batch::first(&bytes).map_err(|malformed| self.with_location(segment, file_pos, malformed.into()))?;
             let Some(batch) = batch else { break };
-            let checked = batch.verify_crc().map_err(Halt::from);
-            let placed = Placed { file_pos, batch: &batch, is_last };
+            let checked = batch.verify_crc().map_err(CleanerAbort::from);
+            let positioned = PositionedBatch { file_pos, batch: &batch, is_last };
             checked
-                .and_then(|()| self.copy(placed, copying, output, cleaned))
-                .map_err(|halt| self.at(segment, file_pos, halt))?;
+                .and_then(|()| self.filter_batch(positioned, filter, output, stats))
+                .map_err(|abort| self.with_location(segment, file_pos, abort))?;
             file_pos = next;
         }
         Ok(())
     }
 
     /// Writes the retained records of a batch whose checksum has been verified.
-    fn copy(
+    fn filter_batch(
         &self,
-        Placed { file_pos, batch, is_last }: Placed<'_>,
-        copying: &mut Copying,
-        output: &mut Output<'_>,
-        cleaned: &mut Cleaned,
-    ) -> Result<(), Halt> {
-        let mut numbers = copying.number..;
-        copying.number = copying.number.saturating_add(batch.record_count().unsigned_abs());
-        let fate = if batch.is_control() { Fate::Counts } else { self.log.transactions.fate(self.log, batch)? };
+        PositionedBatch { file_pos, batch, is_last }: PositionedBatch<'_>,
+        filter: &mut RecordFilter,
+        output: &mut CleanerOutput<'_>,
+        stats: &mut CleanerStats,
+    ) -> Result<(), CleanerAbort> {
+        let mut numbers = filter.next_ordinal..;
+        filter.next_ordinal = filter.next_ordinal.saturating_add(batch.record_count().unsigned_abs());
+        let disposition = if batch.is_control() {
+            BatchDisposition::Committed
+        } else {
+            self.log.aborted_transactions.disposition(self.log, batch)?
+        };
         // Aborted records are dropped even beyond the scanned range, because a rewritten segment has no transaction
         // index.
-        if fate == Fate::Undecided || (fate == Fate::Counts && copying.end() <= batch.base_offset()) {
+        if disposition == BatchDisposition::Undecided
+            || (disposition == BatchDisposition::Committed && filter.end() <= batch.base_offset())
+        {
             return output.keep(file_pos, batch);
         }
-        let is_marker_of_nothing = batch.is_control() && copying.ends_nothing(batch)?;
-        let is_due = batch.delete_horizon().is_some_and(|horizon| horizon <= copying.expiry_time);
+        let is_marker_of_nothing = batch.is_control() && filter.is_marker_obsolete(batch)?;
+        let is_due = batch.delete_horizon().is_some_and(|delete_horizon| delete_horizon <= filter.expiry_time);
         if batch.is_transactional() && !batch.is_control() {
-            copying.in_transaction.extend(batch.producer_id());
+            filter.in_transaction.extend(batch.producer_id());
         }
         // An empty batch keeps its timestamp only if it is a producer's last one. Kafka searches a single segment for a
         // timestamp, so a timestamp without a record would hide later records from that search.
         let without_time = is_last.then_some(NO_TIMESTAMP);
-        let thinning = Thinning {
-            keeps_header: if copying.is_last_of_producer(batch) { Some(batch.max_timestamp()) } else { without_time },
+        let thinning = FilterOptions {
+            keeps_header: if filter.is_last_of_producer(batch) { Some(batch.max_timestamp()) } else { without_time },
             // Beyond the scanned range, it is not yet known which tombstones are retained, so they get no horizon.
-            horizon: (batch.last_offset() < copying.end() && (copying.unfinished.is_none() || batch.is_control()))
-                .then_some(copying.horizon),
-            is_marker_of_nothing,
+            horizon: (batch.last_offset() < filter.end() && (filter.unfinished.is_none() || batch.is_control()))
+                .then_some(filter.delete_horizon),
+            is_obsolete_marker: is_marker_of_nothing,
         };
-        let mut thinner = std::mem::take(&mut copying.thinner);
+        let mut thinner = std::mem::take(&mut filter.thinner);
         let mut count = 0;
-        let thinned = thinner.thin(batch, thinning, |record| {
+        let thinned = thinner.filter(batch, thinning, |record| {
             let number = numbers.next().unwrap_or(u32::MAX);
-            let stays = match fate {
+            let is_retained = match disposition {
                 _ if batch.is_control() => !(is_marker_of_nothing && is_due),
-                Fate::Aborted => false,
-                _ if copying.end() <= record.offset() => true,
-                _ if copying.unfinished.is_some() => copying.has_survivor(record.offset(), record.offset()),
-                _ => copying.is_latest(record, number) && (record.value().is_some() || !is_due),
+                BatchDisposition::Aborted => false,
+                _ if filter.end() <= record.offset() => true,
+                _ if filter.unfinished.is_some() => filter.is_any_retained(record.offset(), record.offset()),
+                _ => filter.is_latest(record, number) && (record.value().is_some() || !is_due),
             };
-            count += u64::from(!stays);
-            stays
+            count += u64::from(!is_retained);
+            is_retained
         });
         match thinned? {
-            Thinned::Whole => output.keep(file_pos, batch)?,
-            Thinned::Part(thinned) => output.write(&thinned)?,
-            Thinned::Nothing => output.skip()?,
+            FilteredBatch::Unchanged => output.keep(file_pos, batch)?,
+            FilteredBatch::Rewritten(thinned) => output.write(&thinned)?,
+            FilteredBatch::Dropped => output.skip()?,
         }
-        cleaned.records_removed += count;
-        copying.thinner = thinner;
+        stats.records_removed += count;
+        filter.thinner = thinner;
         Ok(())
     }
 }

@@ -7,15 +7,15 @@
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 
-use super::cleanable::finished;
-use super::cleaner::{Cleaned, Cleaner, Halt};
-use super::filter::Copying;
-use super::output::Output;
-use super::swap::Group;
+use super::cleanable::stable_segments;
+use super::cleaner::{Cleaner, CleanerAbort, CleanerStats};
+use super::filter::RecordFilter;
+use super::output::CleanerOutput;
+use super::swap::SegmentGroup;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
-use crate::log::retention::delete_segments::is_too_old_to_keep;
-use crate::record::{Batch, BatchHeader, Inflater};
+use crate::log::retention::delete_segments::is_past_retention;
+use crate::record::{Batch, BatchHeader, Decompressor};
 use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, Timestamp};
@@ -68,28 +68,28 @@ impl UnfinishedOffsets {
 
 /// How much a rewrite must gain to be worth its I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Urgency {
+pub(crate) enum ReclaimUrgency {
     /// The periodic retention check.
     Routine,
     /// The disk is full, or the data directory has reached its size limit.
     Full,
 }
 
-impl Urgency {
+impl ReclaimUrgency {
     /// Returns whether a rewrite frees enough space. The threshold is proportional to the bytes copied, which bounds
     /// the write amplification.
-    fn is_worthwhile(self, estimate: Estimate) -> bool {
-        let least = match self {
-            Urgency::Routine => (estimate.kept / 2).max(64 << 10),
-            Urgency::Full => (estimate.kept / 4).max(4 << 10),
+    fn is_worthwhile(self, estimate: RewriteEstimate) -> bool {
+        let min_freed = match self {
+            ReclaimUrgency::Routine => (estimate.kept / 2).max(64 << 10),
+            ReclaimUrgency::Full => (estimate.kept / 4).max(4 << 10),
         };
-        least <= estimate.freed
+        min_freed <= estimate.freed
     }
 }
 
 /// The expected result of a rewrite, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Estimate {
+pub(super) struct RewriteEstimate {
     kept: u64,
     freed: u64,
     has_transactions: bool,
@@ -97,18 +97,18 @@ pub(super) struct Estimate {
 
 /// The last estimate for each segment, by base offset, with the segment size and the number of unfinished offsets at
 /// that time.
-pub(super) type Estimates = HashMap<Offset, ((FilePos, Offset), Estimate)>;
+pub(super) type RewriteEstimates = HashMap<Offset, ((FilePos, Offset), RewriteEstimate)>;
 
 /// Adjacent segments that are rewritten into one.
-struct Rewrite {
-    group: Group,
-    estimate: Estimate,
+struct PlannedRewrite {
+    group: SegmentGroup,
+    estimate: RewriteEstimate,
 }
 
-impl Rewrite {
+impl PlannedRewrite {
     /// Appends `next` if it follows directly and the result stays small. Otherwise returns it.
-    fn merge(&mut self, next: Rewrite) -> Option<Rewrite> {
-        let base = |rewrite: &Rewrite| rewrite.group.segments.first().map_or(0, |first| first.base());
+    fn merge(&mut self, next: PlannedRewrite) -> Option<PlannedRewrite> {
+        let base = |rewrite: &PlannedRewrite| rewrite.group.segments.first().map_or(0, |first| first.base());
         let fits = self.estimate.kept + next.estimate.kept <= MERGED_BYTES
             && next.group.next_base - base(self) <= Offset::from(i32::MAX);
         if self.group.next_base != base(&next) || !fits {
@@ -135,7 +135,7 @@ impl Rewrite {
 pub(in crate::log) fn remove_finished(
     log: &Log,
     unfinished: &UnfinishedOffsets,
-    urgency: Urgency,
+    urgency: ReclaimUrgency,
     now: Timestamp,
 ) -> Result<u64> {
     let is_writable = log.failure.get().is_none() && log.view.damaged().is_empty();
@@ -145,26 +145,26 @@ pub(in crate::log) fn remove_finished(
         return Ok(0);
     }
     let Some(cleaner) = Cleaner::begin(log) else { return Ok(0) };
-    let mut removal = Removal { log, cleaner: &cleaner, unfinished, urgency, now, freed: 0, failure: None };
-    if let Err(halt) = removal.run() {
-        removal.note(halt);
+    let mut removal = FinishedJobRemoval { log, cleaner: &cleaner, unfinished, urgency, now, freed: 0, failure: None };
+    if let Err(abort) = removal.run() {
+        removal.record_failure(abort);
     }
     removal.failure.map_or(Ok(removal.freed), Err)
 }
 
 /// The state of one call of [`Log::remove_finished`].
-struct Removal<'a> {
+struct FinishedJobRemoval<'a> {
     log: &'a Log,
     cleaner: &'a Cleaner<'a>,
     unfinished: &'a UnfinishedOffsets,
-    urgency: Urgency,
+    urgency: ReclaimUrgency,
     now: Timestamp,
     freed: u64,
     failure: Option<Error>,
 }
 
-impl Removal<'_> {
-    fn run(&mut self) -> std::result::Result<(), Halt> {
+impl FinishedJobRemoval<'_> {
+    fn run(&mut self) -> std::result::Result<(), CleanerAbort> {
         let log = self.log;
         let active = Arc::clone(log.view.load().active());
         let estimate =
@@ -173,12 +173,12 @@ impl Removal<'_> {
         if estimate.is_some_and(|estimate| self.urgency.is_worthwhile(estimate))
             && let Err(error) = log.roll_now()
         {
-            self.note(error.into());
+            self.record_failure(error.into());
         }
         // Only segments below the high watermark can be rewritten, and that may wait for a sync.
         let active_base = log.view.load().active().base();
         if let Err(error) = log.sync_to(active_base).and_then(|()| log.seal_rolled()) {
-            self.note(error.into());
+            self.record_failure(error.into());
         }
         let (plain, transactional) = self.plan();
         let Some(end) = plain.iter().chain(&transactional).map(|rewrite| rewrite.group.next_base).max() else {
@@ -186,22 +186,22 @@ impl Removal<'_> {
         };
         self.cleaner.finish_replacing()?;
         self.cleaner.allow_gaps_below(end)?;
-        let mut copying = self.cleaner.begin_removing_finished(self.unfinished, end, self.now)?;
+        let mut filter = self.cleaner.finished_jobs_filter(self.unfinished, end, self.now)?;
         for rewrite in plain {
-            if let Err(halt) = self.rewrite(&rewrite.group, &mut copying) {
-                self.note(halt);
+            if let Err(abort) = self.rewrite(&rewrite.group, &mut filter) {
+                self.record_failure(abort);
             }
         }
         for rewrite in transactional {
-            self.rewrite(&rewrite.group, &mut copying)?;
-            log.transactions.forget_cleaned(rewrite.group.next_base);
+            self.rewrite(&rewrite.group, &mut filter)?;
+            log.aborted_transactions.on_compacted(rewrite.group.next_base);
         }
         Ok(())
     }
 
     /// Records the first error, unless it is only a lack of disk space.
-    fn note(&mut self, halt: Halt) {
-        if let Halt::Failed(error) = halt
+    fn record_failure(&mut self, abort: CleanerAbort) {
+        if let CleanerAbort::Failed(error) = abort
             && *error.kind() != ErrorKind::StorageFull
         {
             self.failure.get_or_insert(error);
@@ -213,13 +213,15 @@ impl Removal<'_> {
     /// Groups without transactions are independent, and are sorted smallest first to free space for the larger ones.
     /// Groups with transactions are in log order with none skipped, because a marker may be dropped only after all
     /// records of its transaction.
-    fn plan(&mut self) -> (Vec<Rewrite>, Vec<Rewrite>) {
+    fn plan(&mut self) -> (Vec<PlannedRewrite>, Vec<PlannedRewrite>) {
         let (log, urgency) = (self.log, self.urgency);
         let view = log.view.load_full();
         let last_unfinished = self.unfinished.ranges.last().map_or(0, |range| range.start);
-        let (mut rewrites, mut excess) = (Vec::<Rewrite>::new(), self.excess_bytes());
+        let (mut rewrites, mut excess) = (Vec::<PlannedRewrite>::new(), self.excess_bytes());
         let (mut can_merge, mut skipped_from) = (false, Offset::MAX);
-        for (segment, next_base) in finished(log, &view).take_while(|(segment, _)| segment.base() < last_unfinished) {
+        for (segment, next_base) in
+            stable_segments(log, &view).take_while(|(segment, _)| segment.base() < last_unfinished)
+        {
             let Some(estimate) = self.estimate(segment) else {
                 skipped_from = skipped_from.min(segment.base());
                 continue;
@@ -235,7 +237,8 @@ impl Removal<'_> {
             if is_selected {
                 excess = excess.saturating_sub(estimate.freed);
             }
-            let next = Rewrite { group: Group { segments: vec![Arc::clone(segment)], next_base }, estimate };
+            let next =
+                PlannedRewrite { group: SegmentGroup { segments: vec![Arc::clone(segment)], next_base }, estimate };
             match rewrites.last_mut().filter(|_| can_merge && is_selected) {
                 Some(last) => {
                     let unmerged = last.merge(next);
@@ -246,7 +249,7 @@ impl Removal<'_> {
             can_merge = is_selected;
         }
         let bases: Vec<_> = view.segments().iter().map(|segment| segment.base()).collect();
-        log.cleaning.estimates().retain(|base, _| bases.binary_search(base).is_ok());
+        log.cleaner_state.estimates().retain(|base, _| bases.binary_search(base).is_ok());
 
         let (mut transactional, mut plain): (Vec<_>, Vec<_>) =
             rewrites.into_iter().partition(|rewrite| rewrite.estimate.has_transactions);
@@ -264,29 +267,31 @@ impl Removal<'_> {
     }
 
     /// Returns whether the retention settings allow deleting the finished records of a segment.
-    fn is_expired(&self, segment: &Arc<Segment>, estimate: Estimate, excess: u64) -> bool {
-        (0 < excess && estimate.freed <= excess) || is_too_old_to_keep(self.log, segment, self.now)
+    fn is_expired(&self, segment: &Arc<Segment>, estimate: RewriteEstimate, excess: u64) -> bool {
+        (0 < excess && estimate.freed <= excess) || is_past_retention(self.log, segment, self.now)
     }
 
     /// Returns the estimate for a segment, or `None` if it cannot be read.
-    fn estimate(&mut self, segment: &Arc<Segment>) -> Option<Estimate> {
+    fn estimate(&mut self, segment: &Arc<Segment>) -> Option<RewriteEstimate> {
         let end = segment.written();
         let version = (end.file_pos, self.unfinished.count(segment.base()..end.offset));
-        let cleaning = &self.log.cleaning;
+        let cleaning = &self.log.cleaner_state;
         if let Some((_, estimate)) = cleaning.estimates().get(&segment.base()).filter(|(known, _)| *known == version) {
             return Some(*estimate);
         }
-        let estimate = self.measure(segment).map_err(|halt| self.note(halt)).ok()?;
+        let estimate = self.measure(segment).map_err(|abort| self.record_failure(abort)).ok()?;
         cleaning.estimates().insert(segment.base(), (version, estimate));
         Some(estimate)
     }
 
     /// Estimates a rewrite from the batch headers of a segment. Only batches that are partly finished are read in full.
-    fn measure(&self, segment: &Arc<Segment>) -> std::result::Result<Estimate, Halt> {
-        let reader = segment.reader().map_err(|error| self.cleaner.not_read(segment, error))?;
+    fn measure(&self, segment: &Arc<Segment>) -> std::result::Result<RewriteEstimate, CleanerAbort> {
+        let reader = segment.reader().map_err(|error| self.cleaner.on_read_error(segment, error))?;
         let (mut headers, mut file_pos) = (reader.headers(segment.written()), 0);
-        let (mut estimate, mut inflater) = (Estimate::default(), Inflater::default());
-        while let Some(header) = headers.at(file_pos).map_err(|failure| self.cleaner.not_found(segment, failure))? {
+        let (mut estimate, mut decompressor) = (RewriteEstimate::default(), Decompressor::default());
+        while let Some(header) =
+            headers.at(file_pos).map_err(|failure| self.cleaner.on_read_failure(segment, failure))?
+        {
             let size = header.size() as u64;
             let unfinished = self.unfinished.count(header.base_offset()..header.next_offset());
             let is_whole = Offset::from(header.record_count()) <= unfinished;
@@ -296,8 +301,9 @@ impl Removal<'_> {
                 0
             } else {
                 let bytes =
-                    reader.batch_bytes(file_pos, header).map_err(|error| self.cleaner.not_read(segment, error))?;
-                self.kept_of(&bytes, header, &mut inflater).map_err(|halt| self.cleaner.at(segment, file_pos, halt))?
+                    reader.batch_bytes(file_pos, header).map_err(|error| self.cleaner.on_read_error(segment, error))?;
+                self.retained_bytes(&bytes, header, &mut decompressor)
+                    .map_err(|abort| self.cleaner.with_location(segment, file_pos, abort))?
             };
             estimate.kept += kept;
             estimate.freed += size - kept;
@@ -308,12 +314,17 @@ impl Removal<'_> {
     }
 
     /// Returns the share of a batch's size that its unfinished records account for.
-    fn kept_of(&self, bytes: &[u8], header: &BatchHeader, inflater: &mut Inflater) -> std::result::Result<u64, Halt> {
+    fn retained_bytes(
+        &self,
+        bytes: &[u8],
+        header: &BatchHeader,
+        decompressor: &mut Decompressor,
+    ) -> std::result::Result<u64, CleanerAbort> {
         let size = header.size() as u64;
         let Some(batch) = Batch::first(bytes)? else { return Ok(size) };
         batch.verify_crc()?;
         let (mut kept, mut all) = (0_u64, 0_u64);
-        batch.for_each_record(inflater, |record| {
+        batch.for_each_record(decompressor, |record| {
             let headers = record.headers().map(|header| header.value());
             let fields = [record.key(), record.value()].into_iter().chain(headers);
             let len = 8 + fields.flatten().map(|field| field.len() as u64).sum::<u64>();
@@ -324,18 +335,25 @@ impl Removal<'_> {
         Ok(size.saturating_mul(kept).checked_div(all).map_or(size, |kept| kept.min(size)))
     }
 
-    fn rewrite(&mut self, group: &Group, copying: &mut Copying) -> std::result::Result<(), Halt> {
+    fn rewrite(&mut self, group: &SegmentGroup, filter: &mut RecordFilter) -> std::result::Result<(), CleanerAbort> {
         let log = self.log;
         let (Some(first), Some(last)) = (group.segments.first(), group.segments.last()) else { return Ok(()) };
         // A share group that starts or is reset meanwhile needs records that count as finished here.
         let is_current = |_| log.share_rewinds() == self.unfinished.rewinds;
-        let mut output = Output::new(self.cleaner, first, &is_current);
+        let mut output = CleanerOutput::new(self.cleaner, first, &is_current);
         for segment in &group.segments {
             if !Arc::ptr_eq(segment, first) {
                 output.skip()?; // only a single segment can be left unchanged
             }
             let is_last = Arc::ptr_eq(segment, last);
-            self.cleaner.clean_segment(segment, is_last, copying, &mut output, &mut Cleaned::default(), &is_current)?;
+            self.cleaner.clean_segment(
+                segment,
+                is_last,
+                filter,
+                &mut output,
+                &mut CleanerStats::default(),
+                &is_current,
+            )?;
         }
         let replacements = output.finish(last)?;
         if replacements.is_empty() {
@@ -345,7 +363,7 @@ impl Removal<'_> {
             for replacement in replacements {
                 replacement.discard();
             }
-            return Err(Halt::Over);
+            return Err(CleanerAbort::Cancelled);
         }
         let (before, after) = self.cleaner.replace(group, replacements, self.now)?;
         self.freed += before.saturating_sub(after);

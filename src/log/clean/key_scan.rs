@@ -2,27 +2,27 @@
 
 use std::ops::ControlFlow;
 
-use super::cleanable::{Cleanable, finished};
-use super::cleaner::{Cleaner, CleaningMemory, Halt, Pace};
-use super::offset_map::{Full, OffsetMap};
-use super::spilled_keys::{SpilledKeys, Superseded};
-use crate::log::producer::aborted_txns::Fate;
-use crate::record::{Batch, Inflater, Record};
+use super::cleanable::{CleanableRange, stable_segments};
+use super::cleaner::{Cleaner, CleanerAbort, CleanerMemory, CleanerThrottle};
+use super::offset_map::{OffsetMap, OffsetMapFull};
+use super::spilled_keys::{SpilledKeys, SupersededRecords};
+use crate::log::producer::aborted_txns::BatchDisposition;
+use crate::record::{Batch, Decompressor, Record};
 use crate::segment::{CLEANED, SegmentFile, with_suffix};
 use crate::types::Offset;
 
 /// The result of the first pass of compaction.
 #[derive(Debug)]
-pub(super) struct Survey {
+pub(super) struct KeyScan {
     /// The latest offset of every key from `first_dirty` to `end`.
-    pub(super) last: OffsetMap,
+    pub(super) offset_map: OffsetMap,
     pub(super) first_dirty: Offset,
     /// End (exclusive) of the scanned offsets. Later records are not deduplicated.
     pub(super) end: Offset,
     /// Bytes that were read.
     pub(super) bytes: u64,
     /// Replaces the offset map if the keys did not fit into memory. `first_dirty` then equals `end`.
-    pub(super) superseded: Option<Superseded>,
+    pub(super) superseded: Option<SupersededRecords>,
 }
 
 impl Cleaner<'_> {
@@ -30,84 +30,89 @@ impl Cleaner<'_> {
     ///
     /// Follows Kafka's `Cleaner.buildOffsetMap`. Unlike Kafka, this spills the keys to a file when the map is full.
     /// Otherwise the log would be rewritten once for every time that its keys fill the map.
-    pub(super) fn survey(
+    pub(super) fn scan_keys(
         &self,
-        cleanable: &Cleanable,
-        memory: CleaningMemory,
-        pace: &Pace<'_>,
-    ) -> Result<Survey, Halt> {
-        let survey = self.survey_in_memory(cleanable, memory, pace)?;
-        if survey.end == cleanable.end {
-            return Ok(survey);
+        cleanable: &CleanableRange,
+        memory: CleanerMemory,
+        throttle: &CleanerThrottle<'_>,
+    ) -> Result<KeyScan, CleanerAbort> {
+        let scan = self.scan_keys_in_memory(cleanable, memory, throttle)?;
+        if scan.end == cleanable.end {
+            return Ok(scan);
         }
-        let (end, bytes) = (survey.end, survey.bytes);
-        drop(survey); // frees the offset map for the next scan
-        let survey = match self.survey_in_file(cleanable, memory, pace)? {
-            Some(survey) if end < survey.end => survey,
-            _ => self.survey_in_memory(cleanable, memory, pace)?,
+        let (end, bytes) = (scan.end, scan.bytes);
+        drop(scan); // frees the offset map for the next scan
+        let scan = match self.scan_keys_with_spill(cleanable, memory, throttle)? {
+            Some(scan) if end < scan.end => scan,
+            _ => self.scan_keys_in_memory(cleanable, memory, throttle)?,
         };
-        Ok(Survey { bytes: survey.bytes + bytes, ..survey })
+        Ok(KeyScan { bytes: scan.bytes + bytes, ..scan })
     }
 
-    fn survey_in_memory(&self, cleanable: &Cleanable, memory: CleaningMemory, pace: &Pace<'_>) -> Result<Survey, Halt> {
-        let Cleanable { first_dirty, end, .. } = *cleanable;
+    fn scan_keys_in_memory(
+        &self,
+        cleanable: &CleanableRange,
+        memory: CleanerMemory,
+        throttle: &CleanerThrottle<'_>,
+    ) -> Result<KeyScan, CleanerAbort> {
+        let CleanableRange { first_dirty, end, .. } = *cleanable;
         let last = OffsetMap::new(first_dirty, memory.bytes, memory.load_factor);
-        let mut survey = Survey { last, first_dirty, end, bytes: 0, superseded: None };
-        let mut inflater = Inflater::default();
+        let mut scan = KeyScan { offset_map: last, first_dirty, end, bytes: 0, superseded: None };
+        let mut decompressor = Decompressor::default();
         let view = self.log.view.load_full();
         for (segment, _) in
-            finished(self.log, &view).filter(|(segment, next)| first_dirty < *next && segment.base() < end)
+            stable_segments(self.log, &view).filter(|(segment, next)| first_dirty < *next && segment.base() < end)
         {
             let (mut full, file) = (None, self.open_for_cleaning(segment)?);
-            self.scan_for_cleaning(segment, &*file, pace, |_, batch| {
-                survey.bytes += batch.size() as u64;
+            self.scan_for_cleaning(segment, &*file, throttle, |_, batch| {
+                scan.bytes += batch.size() as u64;
                 if batch.last_offset() < first_dirty {
                     return Ok(ControlFlow::Continue(()));
                 }
-                self.each_record(batch, &mut inflater, |record| match record.key() {
+                self.for_each_committed_record(batch, &mut decompressor, |record| match record.key() {
                     Some(key) if first_dirty <= record.offset() => {
-                        full = survey.last.put(key, record.offset()).err();
+                        full = scan.offset_map.put(key, record.offset()).err();
                         if full.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
                     }
                     _ => ControlFlow::Continue(()),
                 })
             })?;
-            full = full.or_else(|| survey.last.settle().err());
-            if let Some(Full(offset)) = full {
-                survey.end = offset;
+            full = full.or_else(|| scan.offset_map.flush_pending().err());
+            if let Some(OffsetMapFull(offset)) = full {
+                scan.end = offset;
                 break;
             }
         }
-        Ok(survey)
+        Ok(scan)
     }
 
     /// Scans the log from its first segment, spilling as many keys to a temporary file as fit. Returns `None` if the
     /// file cannot be used.
-    fn survey_in_file(
+    fn scan_keys_with_spill(
         &self,
-        cleanable: &Cleanable,
-        memory: CleaningMemory,
-        pace: &Pace<'_>,
-    ) -> Result<Option<Survey>, Halt> {
+        cleanable: &CleanableRange,
+        memory: CleanerMemory,
+        throttle: &CleanerThrottle<'_>,
+    ) -> Result<Option<KeyScan>, CleanerAbort> {
         let view = self.log.view.load_full();
         let Some(first) = view.segments().first() else { return Ok(None) };
         // No `.cleaned` file exists yet, so the name is free, and the next open deletes the file if a crash leaves it.
-        let path = with_suffix(&self.log.place.segment(first.base()).path(SegmentFile::Log), CLEANED);
-        let Ok(mut keys) = SpilledKeys::create(&*self.log.place.disk, &path, memory) else { return Ok(None) };
-        let (mut end, mut bytes, mut inflater) = (cleanable.end, 0, Inflater::default());
+        let path = with_suffix(&self.log.context.segment(first.base()).path(SegmentFile::Log), CLEANED);
+        let Ok(mut keys) = SpilledKeys::create(&*self.log.context.disk, &path, memory) else { return Ok(None) };
+        let (mut end, mut bytes, mut decompressor) = (cleanable.end, 0, Decompressor::default());
         let mut written = Ok(());
-        for (segment, _) in finished(self.log, &view).take_while(|(segment, _)| segment.base() < cleanable.end) {
+        for (segment, _) in stable_segments(self.log, &view).take_while(|(segment, _)| segment.base() < cleanable.end) {
             let file = self.open_for_cleaning(segment)?;
             let is_cold = file.is_cold();
             keys.begin_segment(segment.base());
-            self.scan_for_cleaning(segment, &*file, pace, |_, batch| {
+            self.scan_for_cleaning(segment, &*file, throttle, |_, batch| {
                 bytes += batch.size() as u64;
-                let Some(first) = keys.number(batch.record_count()) else {
+                let Some(first) = keys.assign_ordinals(batch.record_count()) else {
                     end = batch.base_offset();
                     return Ok(ControlFlow::Break(()));
                 };
                 let mut numbers = first..;
-                self.each_record(batch, &mut inflater, |record| {
+                self.for_each_committed_record(batch, &mut decompressor, |record| {
                     let (number, key) = (numbers.next().unwrap_or(first), record.key());
                     written = key.map_or(Ok(()), |key| keys.put(key, number));
                     if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -120,26 +125,32 @@ impl Cleaner<'_> {
                 break;
             }
         }
-        let compared = written.and_then(|()| keys.compare(|bytes| self.goes_on(pace, bytes)));
+        let compared = written.and_then(|()| keys.compare(|bytes| self.should_continue(throttle, bytes)));
         let last = OffsetMap::new(end, 0, memory.load_factor);
-        Ok(compared.ok().map(|superseded| Survey { last, first_dirty: end, end, bytes, superseded: Some(superseded) }))
+        Ok(compared.ok().map(|superseded| KeyScan {
+            offset_map: last,
+            first_dirty: end,
+            end,
+            bytes,
+            superseded: Some(superseded),
+        }))
     }
 
     /// Calls `visit` with each record of a batch, until it breaks. Skips control batches and uncommitted batches, whose
     /// records supersede nothing.
-    fn each_record(
+    fn for_each_committed_record(
         &self,
         batch: &Batch<'_>,
-        inflater: &mut Inflater,
+        decompressor: &mut Decompressor,
         visit: impl FnMut(&Record<'_>) -> ControlFlow<()>,
-    ) -> Result<ControlFlow<()>, Halt> {
-        let counts = !batch.is_control()
+    ) -> Result<ControlFlow<()>, CleanerAbort> {
+        let is_committed_data = !batch.is_control()
             && batch.record_count() > 0
-            && self.log.transactions.fate(self.log, batch)? == Fate::Counts;
-        if !counts {
+            && self.log.aborted_transactions.disposition(self.log, batch)? == BatchDisposition::Committed;
+        if !is_committed_data {
             return Ok(ControlFlow::Continue(()));
         }
-        let broken = batch.for_each_record(inflater, visit)?;
+        let broken = batch.for_each_record(decompressor, visit)?;
         Ok(broken.map_or(ControlFlow::Continue(()), ControlFlow::Break))
     }
 }

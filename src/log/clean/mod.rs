@@ -47,11 +47,11 @@ mod swap;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use cleanable::Cleanable;
+pub(crate) use cleanable::CleanableRange;
 pub(super) use cleanable::cleanable;
 pub(super) use cleaner::Cleaner;
-pub(crate) use cleaner::{Cleaned, CleaningMemory, Pace};
+pub(crate) use cleaner::{CleanerMemory, CleanerStats, CleanerThrottle};
 pub(super) use finished_jobs::remove_finished;
-pub(crate) use finished_jobs::{UnfinishedOffsets, Urgency};
-pub(super) use state::Cleaning;
-pub(super) use swap::finish_names;
+pub(crate) use finished_jobs::{ReclaimUrgency, UnfinishedOffsets};
+pub(super) use state::CleanerState;
+pub(super) use swap::complete_swaps;

@@ -9,16 +9,16 @@ use crate::types::Offset;
 
 /// A table entry: four words of the key's hash, then the offset relative to the map's first offset, plus one. An offset
 /// word of 0 marks an empty slot.
-pub(super) type Slot = [u32; 5];
+pub(super) type OffsetSlot = [u32; 5];
 
 /// Size of a slot in bytes.
-pub(super) const SLOT_LEN: usize = size_of::<Slot>();
+pub(super) const SLOT_LEN: usize = size_of::<OffsetSlot>();
 
 /// Minimum number of slots in the initial table, unless the memory limit allows fewer.
 const SLOTS_MIN: usize = 1 << 10;
 
 /// Number of keys that are inserted together, so that all their slots are prefetched before the first is probed.
-const TOGETHER: usize = 16;
+const INSERT_BATCH_LEN: usize = 16;
 
 /// The latest offset of every key in a range of a log.
 ///
@@ -30,14 +30,14 @@ pub(super) struct OffsetMap {
     hasher: KeyHasher,
     /// The smallest offset that the map can store.
     first: Offset,
-    slots: Vec<Slot>,
+    slots: Vec<OffsetSlot>,
     /// Number of slots in the largest table that the memory limit allows.
     slots_max: usize,
     /// Maximum load factor of the largest table.
     load_factor: f64,
     entries: usize,
     /// Entries that have been added but not yet inserted into the table.
-    waiting: Vec<(Hash, u32)>,
+    pending: Vec<(KeyHash, u32)>,
 }
 
 /// SipHash with a random hash key.
@@ -49,26 +49,26 @@ impl KeyHasher {
         KeyHasher(SipHasher13::new_with_key(Uuid::new_v4().as_bytes()))
     }
 
-    pub(super) fn hash(&self, key: &[u8]) -> Hash {
+    pub(super) fn hash(&self, key: &[u8]) -> KeyHash {
         let Hash128 { h1, h2 } = self.0.hash(key);
-        Hash(h1, h2)
+        KeyHash(h1, h2)
     }
 }
 
 /// The hash of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Hash(u64, u64);
+pub(super) struct KeyHash(u64, u64);
 
-impl Hash {
+impl KeyHash {
     /// Maps the hash to one of `count` buckets, independently of its position in an [`OffsetMap`].
-    pub(super) fn part(self, count: usize) -> usize {
+    pub(super) fn bucket(self, count: usize) -> usize {
         ((u128::from(self.1) * count as u128) >> 64) as usize
     }
 }
 
 /// The offset of the first key that did not fit into the map. All earlier keys are in the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Full(pub(super) Offset);
+pub(super) struct OffsetMapFull(pub(super) Offset);
 
 impl OffsetMap {
     /// Creates a map for offsets from `first` on. It uses at most `bytes` of memory, but always has space for one key.
@@ -84,79 +84,79 @@ impl OffsetMap {
             slots_max,
             load_factor,
             entries: 0,
-            waiting: Vec::with_capacity(TOGETHER),
+            pending: Vec::with_capacity(INSERT_BATCH_LEN),
         }
     }
 
-    pub(super) fn hash(&self, key: &[u8]) -> Hash {
+    pub(super) fn hash(&self, key: &[u8]) -> KeyHash {
         self.hasher.hash(key)
     }
 
     /// Adds a key whose offset is larger than all earlier ones. Lookups may not see it until
-    /// [`settle`](OffsetMap::settle) is called.
-    pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> Result<(), Full> {
+    /// [`flush_pending`](OffsetMap::flush_pending) is called.
+    pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> Result<(), OffsetMapFull> {
         // An offset whose distance does not fit into a `u32` is left for the next run.
         let Some(relative) = u32::try_from(offset - self.first).ok().and_then(|relative| relative.checked_add(1))
         else {
-            self.settle()?;
-            return Err(Full(offset));
+            self.flush_pending()?;
+            return Err(OffsetMapFull(offset));
         };
         let hash = self.hash(key);
-        if let Some(slot) = self.slots.get(self.home(hash)) {
+        if let Some(slot) = self.slots.get(self.home_slot(hash)) {
             prefetch(slot.as_bytes());
         }
-        self.waiting.push((hash, relative));
-        if self.waiting.len() == TOGETHER { self.settle() } else { Ok(()) }
+        self.pending.push((hash, relative));
+        if self.pending.len() == INSERT_BATCH_LEN { self.flush_pending() } else { Ok(()) }
     }
 
     /// Inserts the pending entries into the table.
-    pub(super) fn settle(&mut self) -> Result<(), Full> {
-        let waiting = std::mem::take(&mut self.waiting);
-        let settled = waiting.iter().try_for_each(|(hash, relative)| self.insert(*hash, *relative).map(drop));
-        self.waiting = waiting;
-        self.waiting.clear();
-        settled
+    pub(super) fn flush_pending(&mut self) -> Result<(), OffsetMapFull> {
+        let pending = std::mem::take(&mut self.pending);
+        let result = pending.iter().try_for_each(|(hash, relative)| self.insert(*hash, *relative).map(drop));
+        self.pending = pending;
+        self.pending.clear();
+        result
     }
 
     /// Stores the encoded offset `relative` for a hash. Returns the previous encoded offset, or 0 if the key is new.
-    pub(super) fn insert(&mut self, hash: Hash, relative: u32) -> Result<u32, Full> {
-        let place = self.find(hash);
-        let former = self.slots.get(place).map_or(0, |slot| slot[4]);
-        if former == 0 && !self.has_room() {
+    pub(super) fn insert(&mut self, hash: KeyHash, relative: u32) -> Result<u32, OffsetMapFull> {
+        let index = self.find(hash);
+        let previous = self.slots.get(index).map_or(0, |slot| slot[4]);
+        if previous == 0 && !self.has_capacity() {
             if self.slots.len() >= self.slots_max {
-                return Err(Full(self.offset_of(relative)));
+                return Err(OffsetMapFull(self.offset_of(relative)));
             }
             self.grow();
             return self.insert(hash, relative);
         }
-        self.entries += usize::from(former == 0);
-        if let Some(slot) = self.slots.get_mut(place) {
+        self.entries += usize::from(previous == 0);
+        if let Some(slot) = self.slots.get_mut(index) {
             *slot = slot_of(hash, relative);
         }
-        Ok(former)
+        Ok(previous)
     }
 
-    fn has_room(&self) -> bool {
-        const GROWING: f64 = 0.6; // the memory saved by a higher load is not worth the longer probes
-        let load_factor = if self.slots.len() < self.slots_max { GROWING } else { self.load_factor };
+    fn has_capacity(&self) -> bool {
+        const GROWTH_LOAD_FACTOR: f64 = 0.6; // the memory saved by a higher load is not worth the longer probes
+        let load_factor = if self.slots.len() < self.slots_max { GROWTH_LOAD_FACTOR } else { self.load_factor };
         // One slot stays empty, so that probing terminates.
-        let room = (self.slots.len() as f64 * load_factor) as usize;
-        self.entries < room.clamp(1, self.slots.len() - 1)
+        let capacity = (self.slots.len() as f64 * load_factor) as usize;
+        self.entries < capacity.clamp(1, self.slots.len() - 1)
     }
 
     fn grow(&mut self) {
         let len = (self.slots.len() * 2).min(self.slots_max);
-        let former = std::mem::replace(&mut self.slots, vec![[0; 5]; len]);
-        for slot in former.into_iter().filter(|slot| slot[4] != 0) {
-            let place = self.find(hash_of(&slot));
-            if let Some(free) = self.slots.get_mut(place) {
+        let previous = std::mem::replace(&mut self.slots, vec![[0; 5]; len]);
+        for slot in previous.into_iter().filter(|slot| slot[4] != 0) {
+            let index = self.find(hash_of(&slot));
+            if let Some(free) = self.slots.get_mut(index) {
                 *free = slot;
             }
         }
     }
 
     /// Returns the latest offset of the key with this hash, if the map contains it.
-    pub(super) fn get(&self, hash: Hash) -> Option<Offset> {
+    pub(super) fn get(&self, hash: KeyHash) -> Option<Offset> {
         let slot = self.slots.get(self.find(hash))?;
         (slot[4] != 0).then(|| self.offset_of(slot[4]))
     }
@@ -175,27 +175,27 @@ impl OffsetMap {
 
     /// Returns the slot at which probing starts. The mapping preserves hash order, so rehashing writes the new table
     /// sequentially.
-    fn home(&self, hash: Hash) -> usize {
+    fn home_slot(&self, hash: KeyHash) -> usize {
         ((u128::from(hash.0) * self.slots.len() as u128) >> 64) as usize
     }
 
     /// Returns the index of the slot that holds the hash, or of the empty slot where it would be inserted.
-    fn find(&self, hash: Hash) -> usize {
-        let mut at = self.home(hash);
-        while self.slots.get(at).is_some_and(|slot| slot[4] != 0 && hash_of(slot) != hash) {
-            at = if at + 1 == self.slots.len() { 0 } else { at + 1 };
+    fn find(&self, hash: KeyHash) -> usize {
+        let mut index = self.home_slot(hash);
+        while self.slots.get(index).is_some_and(|slot| slot[4] != 0 && hash_of(slot) != hash) {
+            index = if index + 1 == self.slots.len() { 0 } else { index + 1 };
         }
-        at
+        index
     }
 }
 
-pub(super) fn slot_of(Hash(high, low): Hash, relative: u32) -> Slot {
+pub(super) fn slot_of(KeyHash(high, low): KeyHash, relative: u32) -> OffsetSlot {
     [(high >> 32) as u32, high as u32, (low >> 32) as u32, low as u32, relative]
 }
 
-pub(super) fn hash_of([a, b, c, d, _]: &Slot) -> Hash {
+pub(super) fn hash_of([a, b, c, d, _]: &OffsetSlot) -> KeyHash {
     let pair = |high: &u32, low: &u32| u64::from(*high) << 32 | u64::from(*low);
-    Hash(pair(a, b), pair(c, d))
+    KeyHash(pair(a, b), pair(c, d))
 }
 
 #[cfg(test)]
@@ -206,18 +206,18 @@ mod tests {
 
     #[test]
     fn offset_map_returns_latest_offset_of_each_key() {
-        let (mut map, mut twin) = (OffsetMap::new(1000, 1 << 20, 0.9), HashMap::new());
+        let (mut map, mut model) = (OffsetMap::new(1000, 1 << 20, 0.9), HashMap::new());
         for offset in 0..50_000_i64 {
             let key = (offset * offset % 9973).to_be_bytes();
             map.put(&key, 1000 + offset).unwrap();
-            twin.insert(key, 1000 + offset);
+            model.insert(key, 1000 + offset);
         }
-        map.settle().unwrap();
+        map.flush_pending().unwrap();
         assert!(map.slots.len() < 20_000, "the table should grow only as far as needed");
         for key in (0..9973_i64).map(i64::to_be_bytes) {
-            assert_eq!(map.get(map.hash(&key)), twin.get(&key).copied());
+            assert_eq!(map.get(map.hash(&key)), model.get(&key).copied());
         }
-        let mut offsets: Vec<_> = twin.values().map(|offset| (offset - 1000) as u32).collect();
+        let mut offsets: Vec<_> = model.values().map(|offset| (offset - 1000) as u32).collect();
         offsets.sort_unstable();
         assert_eq!(map.offsets(), offsets);
     }
@@ -227,7 +227,7 @@ mod tests {
         for bytes in [0, 100, 3000, 100_000, 1 << 20] {
             let mut map = OffsetMap::new(7, bytes, 0.9);
             let put = (7..).find_map(|offset: Offset| map.put(&offset.to_be_bytes(), offset).err());
-            let Full(end) = put.unwrap();
+            let OffsetMapFull(end) = put.unwrap();
             assert!(7 < end, "at least one key should fit");
             assert!(map.slots.len() * SLOT_LEN * 3 / 2 <= bytes.max(60), "{bytes}: {}", map.slots.len());
             assert!(end as usize >= bytes / SLOT_LEN / 2, "{bytes}: {end}");
@@ -236,7 +236,7 @@ mod tests {
                 assert_eq!(found, (offset < end).then_some(offset));
             }
             assert_eq!(
-                map.put(&7_i64.to_be_bytes(), end).and_then(|()| map.settle()),
+                map.put(&7_i64.to_be_bytes(), end).and_then(|()| map.flush_pending()),
                 Ok(()),
                 "a full map should still update a known key"
             );
@@ -248,7 +248,7 @@ mod tests {
         let (mut map, far) = (OffsetMap::new(7, 1 << 20, 0.9), 7 + Offset::from(u32::MAX));
         map.put(b"near", 8).unwrap();
         map.put(b"far", far - 1).unwrap();
-        assert_eq!(map.put(b"too far", far), Err(Full(far)));
+        assert_eq!(map.put(b"too far", far), Err(OffsetMapFull(far)));
         assert_eq!([&b"near"[..], b"far"].map(|key| map.get(map.hash(key))), [Some(8), Some(far - 1)]);
     }
 }

@@ -2,115 +2,128 @@
 
 use std::io;
 
-use super::cleaner::{Cleaner, Halt, Pace};
+use super::cleaner::{Cleaner, CleanerAbort, CleanerThrottle};
 use crate::log::log::Log;
 use crate::record::Batch;
-use crate::segment::{Replacement, Segment, SegmentFile};
+use crate::segment::{ReplacementSegment, Segment, SegmentFile};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset};
 
 /// The new segments that replace a group. There is only one, unless it would become too large.
-pub(super) struct Output<'a> {
+pub(super) struct CleanerOutput<'a> {
     cleaner: &'a Cleaner<'a>,
-    pace: &'a Pace<'a>,
+    throttle: &'a CleanerThrottle<'a>,
     /// The first segment of the group.
     first: &'a Arc<Segment>,
     /// The length of the unchanged prefix of the first segment, which has not been copied yet. `None` once the output
     /// differs.
-    unchanged: Option<FilePos>,
+    unchanged_len: Option<FilePos>,
     /// Whether to drop the output from the page cache, because none of the input was cached.
     pub(super) is_cold: bool,
-    replacements: Vec<Replacement>,
+    replacements: Vec<ReplacementSegment>,
     /// The offset after the last batch written, or the base of the group.
     end: Offset,
 }
 
-impl<'a> Output<'a> {
+impl<'a> CleanerOutput<'a> {
     /// Creates the output for a group whose first segment is `first`.
-    pub(super) fn new(cleaner: &'a Cleaner<'a>, first: &'a Arc<Segment>, pace: &'a Pace<'a>) -> Self {
-        Output { cleaner, pace, first, unchanged: Some(0), is_cold: true, replacements: Vec::new(), end: first.base() }
+    pub(super) fn new(cleaner: &'a Cleaner<'a>, first: &'a Arc<Segment>, throttle: &'a CleanerThrottle<'a>) -> Self {
+        CleanerOutput {
+            cleaner,
+            throttle,
+            first,
+            unchanged_len: Some(0),
+            is_cold: true,
+            replacements: Vec::new(),
+            end: first.base(),
+        }
     }
 
     /// Returns the bytes retained so far.
     pub(super) fn len(&self) -> u64 {
         let written: u64 = self.replacements.iter().map(|replacement| u64::from(replacement.len())).sum();
-        written + u64::from(self.unchanged.unwrap_or(0))
+        written + u64::from(self.unchanged_len.unwrap_or(0))
     }
 
     /// Retains the batch at `file_pos` unchanged.
-    pub(super) fn keep(&mut self, file_pos: FilePos, batch: &Batch<'_>) -> Result<(), Halt> {
-        if self.unchanged == Some(file_pos) {
-            self.unchanged = Some(file_pos + batch.size() as FilePos);
+    pub(super) fn keep(&mut self, file_pos: FilePos, batch: &Batch<'_>) -> Result<(), CleanerAbort> {
+        if self.unchanged_len == Some(file_pos) {
+            self.unchanged_len = Some(file_pos + batch.size() as FilePos);
             return Ok(());
         }
         self.write(batch)
     }
 
     /// Drops a batch. The output differs from the input from here on, so the unchanged prefix is copied.
-    pub(super) fn skip(&mut self) -> Result<(), Halt> {
-        match self.unchanged.take() {
+    pub(super) fn skip(&mut self) -> Result<(), CleanerAbort> {
+        match self.unchanged_len.take() {
             Some(end) => self.write_unchanged(end),
             None => Ok(()),
         }
     }
 
     /// Appends a batch to the output, starting a new segment if necessary.
-    pub(super) fn write(&mut self, batch: &Batch<'_>) -> Result<(), Halt> {
+    pub(super) fn write(&mut self, batch: &Batch<'_>) -> Result<(), CleanerAbort> {
         self.skip()?;
-        let has_room = |replacement: &Replacement| replacement.has_room(batch.size(), batch.last_offset());
+        let has_room = |replacement: &ReplacementSegment| replacement.fits(batch.size(), batch.last_offset());
         if !self.replacements.last().is_some_and(has_room) {
             // Each new segment starts where the previous one ends, because recovery treats a replacement that leaves a
             // gap as stale.
             let base = self.end;
-            let replacement =
-                Replacement::create(self.cleaner.log.new_segment_place(base), &self.cleaner.log.place.reserve);
-            self.replacements.push(replacement.map_err(|error| self.not_written(base, error))?);
+            let replacement = ReplacementSegment::create(
+                self.cleaner.log.new_segment_context(base),
+                &self.cleaner.log.context.reserve,
+            );
+            self.replacements.push(replacement.map_err(|error| self.write_error(base, error))?);
         }
         let Some(replacement) = self.replacements.last_mut() else { return Ok(()) };
         let base = replacement.base();
-        replacement.push(batch).map_err(|error| self.not_written(base, error))?;
+        replacement.push(batch).map_err(|error| self.write_error(base, error))?;
         self.end = batch.next_offset();
-        if self.cleaner.goes_on(self.pace, batch.size()) { Ok(()) } else { Err(Halt::Over) }
+        if self.cleaner.should_continue(self.throttle, batch.size()) { Ok(()) } else { Err(CleanerAbort::Cancelled) }
     }
 
     /// Copies the first `end` bytes of the group's first segment, which have already been verified.
-    fn write_unchanged(&mut self, end: FilePos) -> Result<(), Halt> {
+    fn write_unchanged(&mut self, end: FilePos) -> Result<(), CleanerAbort> {
         let segment = self.first;
-        let reader = segment.reader().map_err(|error| self.cleaner.not_read(segment, error))?;
-        let (mut headers, mut at) = (reader.headers(segment.written()), 0);
-        while at < end {
-            let Some(header) = headers.at(at).map_err(|failure| self.cleaner.not_found(segment, failure))? else {
+        let reader = segment.reader().map_err(|error| self.cleaner.on_read_error(segment, error))?;
+        let (mut headers, mut position) = (reader.headers(segment.written()), 0);
+        while position < end {
+            let Some(header) =
+                headers.at(position).map_err(|failure| self.cleaner.on_read_failure(segment, failure))?
+            else {
                 break;
             };
-            let bytes = reader.batch_bytes(at, header).map_err(|error| self.cleaner.not_read(segment, error))?;
-            if let Some(batch) =
-                Batch::first(&bytes).map_err(|malformed| self.cleaner.at(segment, at, malformed.into()))?
+            let bytes =
+                reader.batch_bytes(position, header).map_err(|error| self.cleaner.on_read_error(segment, error))?;
+            if let Some(batch) = Batch::first(&bytes)
+                .map_err(|malformed| self.cleaner.with_location(segment, position, malformed.into()))?
             {
                 self.write(&batch)?;
             }
-            at += header.size() as FilePos;
+            position += header.size() as FilePos;
         }
         Ok(())
     }
 
     /// Finishes and returns the new segments of a group that ends with `last`. They are durable, except for their
     /// directory entries. Returns none if the group is unchanged.
-    pub(super) fn finish(mut self, last: &Segment) -> Result<Vec<Replacement>, Halt> {
+    pub(super) fn finish(mut self, last: &Segment) -> Result<Vec<ReplacementSegment>, CleanerAbort> {
         let modified = last.modified().unwrap_or(0);
         for replacement in &mut self.replacements {
             let base = replacement.base();
             let finished = replacement.finish(modified, self.is_cold);
-            finished.map_err(|error| not_written(self.cleaner.log, base, error))?;
+            finished.map_err(|error| write_error(self.cleaner.log, base, error))?;
         }
         Ok(std::mem::take(&mut self.replacements))
     }
 
-    fn not_written(&self, base: Offset, error: io::Error) -> Halt {
-        not_written(self.cleaner.log, base, error)
+    fn write_error(&self, base: Offset, error: io::Error) -> CleanerAbort {
+        write_error(self.cleaner.log, base, error)
     }
 }
 
-impl Drop for Output<'_> {
+impl Drop for CleanerOutput<'_> {
     /// Deletes unfinished output files, because the disk may be full.
     fn drop(&mut self) {
         for replacement in self.replacements.drain(..) {
@@ -119,7 +132,9 @@ impl Drop for Output<'_> {
     }
 }
 
-fn not_written(log: &Log, base: Offset, error: io::Error) -> Halt {
-    let path = log.place.segment(base).path(SegmentFile::Log);
-    Halt::Failed(crate::error::Error::io("write the compacted copy of", &path, error).in_partition(log.partition()))
+fn write_error(log: &Log, base: Offset, error: io::Error) -> CleanerAbort {
+    let path = log.context.segment(base).path(SegmentFile::Log);
+    CleanerAbort::Failed(
+        crate::error::Error::io("write the compacted copy of", &path, error).in_partition(log.partition()),
+    )
 }

@@ -2,34 +2,34 @@
 
 use std::thread::{self, ThreadId};
 
-use super::finished_jobs::Estimates;
-use crate::log::lock_order::{Ordered, OrderedGuard, Place};
+use super::finished_jobs::RewriteEstimates;
+use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
 use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering};
 use crate::types::Offset;
 
 /// The compaction state of a log, which persists between runs.
 #[derive(Debug)]
-pub(in crate::log) struct Cleaning {
+pub(in crate::log) struct CleanerState {
     /// All offsets below this one have been compacted. Set by the cleaner after it has replaced the last segment of a
     /// run.
     offset: AtomicI64,
     /// Whether compaction must stop. Set once, when the log is closed or abandoned.
     stopped: AtomicBool,
     /// Held for the duration of a compaction run.
-    busy: Ordered<()>,
+    busy: RankedMutex<()>,
     /// The thread that holds `busy`, or held it last.
-    cleaner: Mutex<Option<ThreadId>>,
+    cleaner_thread: Mutex<Option<ThreadId>>,
     /// Cached estimates for removing finished jobs. Locked only by the thread that holds `busy`.
-    estimates: Mutex<Estimates>,
+    estimates: Mutex<RewriteEstimates>,
 }
 
-impl Cleaning {
+impl CleanerState {
     pub(in crate::log) fn new(offset: Offset) -> Self {
-        Cleaning {
+        CleanerState {
             offset: AtomicI64::new(offset),
             stopped: AtomicBool::new(false),
-            busy: Ordered::new(Place::Cleaning, ()),
-            cleaner: Mutex::default(),
+            busy: RankedMutex::new(LockRank::Cleaning, ()),
+            cleaner_thread: Mutex::default(),
             estimates: Mutex::default(),
         }
     }
@@ -39,18 +39,18 @@ impl Cleaning {
         self.offset.load(Ordering::Acquire)
     }
 
-    pub(super) fn note(&self, offset: Offset) {
+    pub(super) fn set_offset(&self, offset: Offset) {
         self.offset.store(offset, Ordering::Release);
     }
 
     /// Waits for the current run to finish and takes the cleaning lock. Returns `None` if compaction has been stopped.
-    pub(super) fn begin(&self) -> Option<OrderedGuard<'_, ()>> {
+    pub(super) fn begin(&self) -> Option<RankedGuard<'_, ()>> {
         let busy = self.busy.lock();
-        *self.cleaner.lock() = Some(thread::current().id());
+        *self.cleaner_thread.lock() = Some(thread::current().id());
         (!self.is_stopped()).then_some(busy)
     }
 
-    pub(super) fn estimates(&self) -> MutexGuard<'_, Estimates> {
+    pub(super) fn estimates(&self) -> MutexGuard<'_, RewriteEstimates> {
         self.estimates.lock()
     }
 
@@ -59,17 +59,17 @@ impl Cleaning {
     }
 
     /// Tells the current run to stop and prevents later ones, without waiting.
-    pub(in crate::log) fn forbid(&self) {
+    pub(in crate::log) fn request_stop(&self) {
         self.stopped.store(true, Ordering::Release);
     }
 
-    /// Like [`forbid`](Cleaning::forbid), but also waits for the current run to stop. Does not wait if the calling
+    /// Like [`request_stop`](Cleaning::request_stop), but also waits for the current run to stop. Does not wait if the calling
     /// thread is the cleaner itself, which happens when a waker that runs during throttling drops the last handle of
     /// the broker.
     pub(in crate::log) fn stop(&self) {
-        self.forbid();
+        self.request_stop();
         let busy = self.busy.try_lock();
-        if busy.is_none() && *self.cleaner.lock() != Some(thread::current().id()) {
+        if busy.is_none() && *self.cleaner_thread.lock() != Some(thread::current().id()) {
             drop(self.busy.lock());
         }
     }

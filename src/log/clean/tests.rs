@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind};
-use crate::log::{FetchBudget, Fetched, LeftBy, Log, LogPlace};
+use crate::log::{FetchBudget, Fetched, LastShutdown, Log, LogContext};
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Disk, Faults, FaultyDisk, OpenFiles, RealDisk, SyncPoint};
@@ -17,14 +17,14 @@ use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 pub(super) const DAY: Timestamp = 86_400_000;
 
-pub(super) const MEMORY: CleaningMemory = CleaningMemory { bytes: 1 << 20, load_factor: 0.9 };
+pub(super) const MEMORY: CleanerMemory = CleanerMemory { bytes: 1 << 20, load_factor: 0.9 };
 
 pub(super) fn config() -> TopicConfig {
     TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(Durability::Os).internal_segment_bytes(500)
 }
 
-pub(super) fn place(dir: &Path, disk: Arc<dyn Disk>, config: TopicConfig) -> LogPlace {
-    LogPlace {
+pub(super) fn context(dir: &Path, disk: Arc<dyn Disk>, config: TopicConfig) -> LogContext {
+    LogContext {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk,
@@ -38,21 +38,21 @@ pub(super) fn place(dir: &Path, disk: Arc<dyn Disk>, config: TopicConfig) -> Log
 }
 
 pub(super) fn open(dir: &Path, config: TopicConfig) -> Log {
-    Log::open(place(dir, Arc::new(RealDisk::default()), config), LeftBy::Crash).unwrap().0
+    Log::open(context(dir, Arc::new(RealDisk::default()), config), LastShutdown::Crash).unwrap().0
 }
 
 /// Opens a log on a disk that skips fsyncs and fails on request.
 pub(super) fn open_faulty(dir: &Path, config: TopicConfig) -> (Log, Arc<Faults>) {
     let disk = FaultyDisk::default();
     let faults = disk.faults();
-    faults.pretends.store(true, Ordering::SeqCst);
-    (Log::open(place(dir, Arc::new(disk), config), LeftBy::Crash).unwrap().0, faults)
+    faults.skips_syncs.store(true, Ordering::SeqCst);
+    (Log::open(context(dir, Arc::new(disk), config), LastShutdown::Crash).unwrap().0, faults)
 }
 
-pub(super) type Sent = (Vec<u8>, Option<Vec<u8>>);
+pub(super) type KeyValue = (Vec<u8>, Option<Vec<u8>>);
 
 /// Appends one batch.
-pub(super) fn append(log: &Log, records: &[Sent]) {
+pub(super) fn append(log: &Log, records: &[KeyValue]) {
     let mut builder = BatchBuilder::new();
     for (key, value) in records {
         builder.push(1000, Some(key), value.as_deref(), std::iter::empty());
@@ -64,12 +64,12 @@ pub(super) fn put(log: &Log, key: &str, value: &str) {
     append(log, &[(key.into(), Some(value.into()))]);
 }
 
-pub(super) fn clean(log: &Log, now: Timestamp) -> Cleaned {
+pub(super) fn clean(log: &Log, now: Timestamp) -> CleanerStats {
     log.clean(MEMORY, now, &|_| true).unwrap()
 }
 
 /// Reads all records from `offset` to the high watermark.
-pub(super) fn read_from(log: &Log, mut offset: Offset) -> Vec<(Offset, Sent)> {
+pub(super) fn read_from(log: &Log, mut offset: Offset) -> Vec<(Offset, KeyValue)> {
     let mut found = Vec::new();
     while offset < log.high_watermark() {
         let records = log.fetch(offset, FetchBudget::new(200)).unwrap().decode(true).unwrap();
@@ -83,12 +83,12 @@ pub(super) fn read_from(log: &Log, mut offset: Offset) -> Vec<(Offset, Sent)> {
     found
 }
 
-pub(super) fn read(log: &Log) -> Vec<(Offset, Sent)> {
+pub(super) fn read(log: &Log) -> Vec<(Offset, KeyValue)> {
     read_from(log, log.log_start())
 }
 
 /// Appends a hundred values for ten keys, and returns the records of the log.
-pub(super) fn a_hundred(log: &Log) -> Vec<(Offset, Sent)> {
+pub(super) fn append_hundred_values(log: &Log) -> Vec<(Offset, KeyValue)> {
     for number in 0..100 {
         put(log, &format!("key {}", number % 10), &format!("value {number}"));
     }
@@ -104,7 +104,7 @@ pub(super) fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 fn compaction_keeps_latest_value_of_each_key_at_its_offset() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
-    let all = a_hundred(&log);
+    let all = append_hundred_values(&log);
     let active = log.view.load().active().base();
     let cleaned = clean(&log, DAY);
     let left = read(&log);
@@ -115,15 +115,15 @@ fn compaction_keeps_latest_value_of_each_key_at_its_offset() {
     assert!(cleaned.bytes_removed > 0 && cleaned.bytes_written > 0, "{cleaned:?}");
     assert_eq!((log.log_start(), log.log_end()), (0, 100));
     assert_eq!(log.cleanable(DAY).unwrap().unwrap().dirty_bytes, 0);
-    assert_eq!(log.place.usage.bytes(), log.size());
+    assert_eq!(log.context.usage.bytes(), log.size());
     assert!(!files(dir.path()).keys().any(|name| name.contains(".swap") || name.contains(".cleaned")));
     for from in 0..100 {
         assert!(read_from(&log, from).into_iter().eq(expected.iter().filter(|row| from <= row.0).cloned()), "{from}");
     }
-    for left_by in [LeftBy::Crash, LeftBy::Close] {
-        let (log, recovery) = Log::open(place(dir.path(), Arc::new(RealDisk::default()), config()), left_by).unwrap();
+    for left_by in [LastShutdown::Crash, LastShutdown::Close] {
+        let (log, recovery) = Log::open(context(dir.path(), Arc::new(RealDisk::default()), config()), left_by).unwrap();
         assert!(recovery.cut.is_none() && recovery.damage.is_none(), "{recovery:?}");
-        assert_eq!((read(&log), log.cleaning.offset()), (expected.clone(), active));
+        assert_eq!((read(&log), log.cleaner_state.offset()), (expected.clone(), active));
         log.close().unwrap();
     }
 }
@@ -148,7 +148,7 @@ fn segment_synced_by_close_is_compacted_after_roll() {
     let log = open(dir.path(), config());
     (0..3).for_each(|_| put(&log, "key", &"x".repeat(50)));
     log.close().unwrap();
-    let log = Log::open(place(dir.path(), Arc::new(RealDisk::default()), config()), LeftBy::Close).unwrap().0;
+    let log = Log::open(context(dir.path(), Arc::new(RealDisk::default()), config()), LastShutdown::Close).unwrap().0;
     put(&log, "key", &"x".repeat(200));
     assert_eq!(log.view.load().active().base(), 3);
     assert!(log.has_unsealed());
@@ -183,12 +183,12 @@ fn tiny_offset_map_makes_progress_over_several_runs() {
     }
     log.seal_rolled().unwrap();
     let expected: BTreeMap<_, _> = read(&log).into_iter().map(|(_, sent)| sent).collect();
-    let little = CleaningMemory { bytes: 300, load_factor: 0.9 };
+    let little = CleanerMemory { bytes: 300, load_factor: 0.9 };
     let mut count = 0;
     while log.cleanable(DAY).unwrap().unwrap().dirty_bytes > 0 {
-        let before = log.cleaning.offset();
+        let before = log.cleaner_state.offset();
         log.clean(little, DAY, &|_| true).unwrap();
-        assert!(before < log.cleaning.offset());
+        assert!(before < log.cleaner_state.offset());
         assert_eq!(read(&log).into_iter().map(|(_, sent)| sent).collect::<BTreeMap<_, _>>(), expected);
         count += 1;
     }
@@ -200,13 +200,13 @@ fn tiny_offset_map_makes_progress_over_several_runs() {
 #[test]
 fn spilled_keys_give_same_result_as_in_memory_map() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let [enough, little] = [MEMORY, CleaningMemory { bytes: 10_000, load_factor: 0.9 }];
+    let [enough, little] = [MEMORY, CleanerMemory { bytes: 10_000, load_factor: 0.9 }];
     let left = [(&dirs[0], enough), (&dirs[1], little)].map(|(dir, memory)| {
         let log = open(dir.path(), config().internal_segment_bytes(20_000));
         let fill = |numbers: std::ops::Range<u32>| {
             let record =
                 |number: u32| ((number * number % 997).to_be_bytes().into(), Some(number.to_be_bytes().into()));
-            let records: Vec<Sent> = numbers.map(record).collect();
+            let records: Vec<KeyValue> = numbers.map(record).collect();
             records.chunks(7).for_each(|records| append(&log, records));
             log.seal_rolled().unwrap();
         };
@@ -229,7 +229,7 @@ fn spilled_keys_give_same_result_as_in_memory_map() {
 #[test]
 fn corrupt_batch_aborts_compaction_without_changing_files() {
     let dir = tempfile::tempdir().unwrap();
-    a_hundred(&open(dir.path(), config()));
+    append_hundred_values(&open(dir.path(), config()));
     let whole = files(dir.path());
     let logs: Vec<_> = whole.keys().filter(|name| name.ends_with(".log")).cloned().collect();
     for name in &logs[..logs.len() - 1] {
@@ -237,10 +237,10 @@ fn corrupt_batch_aborts_compaction_without_changing_files() {
         whole.iter().for_each(|(name, content)| std::fs::write(dir.path().join(name), content).unwrap());
         let log = open(dir.path(), config());
         log.seal_rolled().unwrap();
-        let mut rotten = whole[name].clone();
-        let at = rotten.len() - 3;
-        rotten[at] ^= 1;
-        std::fs::write(dir.path().join(name), &rotten).unwrap();
+        let mut corrupt = whole[name].clone();
+        let at = corrupt.len() - 3;
+        corrupt[at] ^= 1;
+        std::fs::write(dir.path().join(name), &corrupt).unwrap();
         let before = files(dir.path());
         let error = log.clean(MEMORY, DAY, &|_| true).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
@@ -255,12 +255,12 @@ fn corrupt_batch_aborts_compaction_without_changing_files() {
 fn held_slices_survive_compaction_and_readers_miss_no_key() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
-    let all = a_hundred(&log);
+    let all = append_hundred_values(&log);
     let held: Vec<Fetched> = (0..100).step_by(7).map(|at| log.fetch(at, FetchBudget::new(300)).unwrap()).collect();
     let bytes = |fetched: &Fetched| fetched.slices().flat_map(|slice| slice.to_vec()).collect::<Vec<_>>();
     let before: Vec<_> = held.iter().map(bytes).collect();
     clean(&log, DAY);
-    assert!(log.place.usage.pinned(DAY).bytes > 0);
+    assert!(log.context.usage.pinned(DAY).bytes > 0);
     assert!(held.iter().map(bytes).eq(before));
     let mut latest = BTreeMap::new();
     for fetched in held {
@@ -270,7 +270,7 @@ fn held_slices_survive_compaction_and_readers_miss_no_key() {
         latest = seen.map(|(_, sent)| sent).collect();
         assert_eq!(latest, all.iter().map(|(_, sent)| sent.clone()).collect::<BTreeMap<_, _>>());
     }
-    assert_eq!((latest.len(), log.place.usage.pinned(DAY).bytes), (10, 0));
+    assert_eq!((latest.len(), log.context.usage.pinned(DAY).bytes), (10, 0));
 }
 
 #[test]
@@ -334,11 +334,11 @@ fn failed_compaction_loses_nothing_and_can_be_repeated() {
         }
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open_faulty(dir.path(), config());
-        a_hundred(&log);
+        append_hundred_values(&log);
         log.seal_rolled().unwrap();
         let all: BTreeMap<_, _> = read(&log).into_iter().map(|(_, sent)| sent).collect();
         let latest = |log: &Log| read(log).into_iter().map(|(_, sent)| sent).collect::<BTreeMap<_, _>>();
-        faults.breaks.store(breaks, Ordering::SeqCst);
+        faults.keeps_failing.store(breaks, Ordering::SeqCst);
         *faults.changes_left.lock() = Some(changes);
         let outcome = log.clean(MEMORY, DAY, &|_| true);
         let is_enough = faults.are_changes_left();
@@ -383,8 +383,8 @@ fn compaction_keeps_cold_segments_out_of_page_cache() {
     clean(&log, DAY);
     log.close().unwrap();
     drop(log);
-    let place = place(dir.path(), Arc::new(RealDisk::default()), config);
-    let log = Log::open(place, LeftBy::Close).unwrap().0; // reopened, so that no segment is mapped
+    let context = context(dir.path(), Arc::new(RealDisk::default()), config);
+    let log = Log::open(context, LastShutdown::Close).unwrap().0; // reopened, so that no segment is mapped
     let file =
         |number: usize| Cleaner::begin(&log).unwrap().open_for_cleaning(&log.view.load().segments()[number]).unwrap();
     for number in [0, 2] {
@@ -431,12 +431,12 @@ fn tombstone_beyond_scanned_range_does_not_expire_early() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config().delete_retention(Duration::from_millis(500)));
     put(&log, "a", "one");
-    let mut records: Vec<Sent> = (0..12).map(|n| (format!("k{n}").into(), Some(b"v".to_vec()))).collect();
+    let mut records: Vec<KeyValue> = (0..12).map(|n| (format!("k{n}").into(), Some(b"v".to_vec()))).collect();
     records.push((b"a".to_vec(), None));
     append(&log, &records);
     (0..20).for_each(|_| put(&log, "b", "two"));
     let keys = || read(&log).iter().filter(|(_, (key, _))| key == b"a").map(|row| row.0).collect::<Vec<_>>();
-    log.clean(CleaningMemory { bytes: 300, load_factor: 0.9 }, 1000, &|_| true).unwrap();
+    log.clean(CleanerMemory { bytes: 300, load_factor: 0.9 }, 1000, &|_| true).unwrap();
     assert_eq!(keys(), [0, 13]);
     clean(&log, 1600);
     assert_eq!(keys(), [13], "a reader that has just seen the value must still see the tombstone");
@@ -444,24 +444,24 @@ fn tombstone_beyond_scanned_range_does_not_expire_early() {
 
 #[test]
 fn closing_or_abandoning_log_cancels_compaction() {
-    for gives_up in [false, true] {
+    for abandons in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path(), config());
-        let all = a_hundred(&log);
+        let all = append_hundred_values(&log);
         let ended = std::thread::scope(|scope| {
             let (sender, receiver) = std::sync::mpsc::channel();
             let log = &log;
             let cleaner = scope.spawn(move || {
                 log.clean(MEMORY, DAY, &|_| {
                     let _ = sender.send(());
-                    while !log.cleaning.is_stopped() {
+                    while !log.cleaner_state.is_stopped() {
                         std::thread::yield_now();
                     }
                     true
                 })
             });
             receiver.recv().unwrap();
-            if gives_up {
+            if abandons {
                 log.abandon(Error::illegal_state("the log was abandoned"), DAY)
             } else {
                 log.close().unwrap()
@@ -469,8 +469,8 @@ fn closing_or_abandoning_log_cancels_compaction() {
             cleaner.join().unwrap()
         });
         assert_eq!(ended.unwrap().records_removed, 0);
-        assert_eq!(clean(&log, DAY), Cleaned::default());
-        if !gives_up {
+        assert_eq!(clean(&log, DAY), CleanerStats::default());
+        if !abandons {
             assert_eq!(read(&open(dir.path(), config())), all);
         }
     }
@@ -481,15 +481,15 @@ fn closing_or_abandoning_log_cancels_compaction() {
 fn cleaner_thread_can_close_log_without_deadlock() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
-    let all = a_hundred(&log);
+    let all = append_hundred_values(&log);
     let cleaned = log.clean(MEMORY, DAY, &|_| log.close().is_ok()).unwrap();
-    assert_eq!((cleaned.records_removed, log.cleaning.is_stopped()), (0, true));
+    assert_eq!((cleaned.records_removed, log.cleaner_state.is_stopped()), (0, true));
     assert_eq!(read(&open(dir.path(), config())), all);
 }
 
 /// One step of a generated test script.
 #[derive(Clone, Debug)]
-enum Step {
+enum CompactionStep {
     /// Appends a batch. Each record is a key, and whether it has a value.
     Append(Vec<(u8, bool)>),
     /// Advances the clock by `after` milliseconds and compacts.
@@ -505,14 +505,14 @@ enum Step {
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = CompactionStep> {
     let key = prop_oneof![3 => 0..12_u8, 1 => 0..80_u8];
     let records = proptest::collection::vec((key, proptest::bool::weighted(0.8)), 1..12);
     prop_oneof![
-        8 => records.prop_map(Step::Append),
-        2 => (0..2000_i64, memory()).prop_map(|(after, memory)| Step::Clean { after, memory }),
-        1 => Just(Step::Reopen),
-        1 => (0..40_usize, memory()).prop_map(|(changes, memory)| Step::Crash { changes, memory }),
+        8 => records.prop_map(CompactionStep::Append),
+        2 => (0..2000_i64, memory()).prop_map(|(after, memory)| CompactionStep::Clean { after, memory }),
+        1 => Just(CompactionStep::Reopen),
+        1 => (0..40_usize, memory()).prop_map(|(changes, memory)| CompactionStep::Crash { changes, memory }),
     ]
 }
 
@@ -523,15 +523,15 @@ fn memory() -> impl Strategy<Value = usize> {
 
 /// Every record that was ever sent, by offset.
 #[derive(Default)]
-struct Model {
-    sent: Vec<Sent>,
+struct CompactionModel {
+    sent: Vec<KeyValue>,
     /// For each tombstone, the earliest time at which compaction may have seen it.
-    met: BTreeMap<Offset, Timestamp>,
+    tombstone_first_seen: BTreeMap<Offset, Timestamp>,
 }
 
-impl Model {
+impl CompactionModel {
     /// Checks the records that a reader found from offset `from` at time `now`, and describes the first violation.
-    fn check(&self, found: &[(Offset, Sent)], from: Offset, now: Timestamp) -> Result<(), String> {
+    fn check(&self, found: &[(Offset, KeyValue)], from: Offset, now: Timestamp) -> Result<(), String> {
         let mut latest: BTreeMap<&[u8], Offset> = BTreeMap::new();
         for (offset, (key, _)) in (0..).zip(&self.sent) {
             latest.insert(key, offset);
@@ -547,7 +547,10 @@ impl Model {
         for (key, offset) in latest {
             let is_there = found.iter().any(|row| row.0 == offset);
             let may_be_gone = self.sent[offset as usize].1.is_none()
-                && self.met.get(&offset).is_some_and(|met| met + RETENTION <= now);
+                && self
+                    .tombstone_first_seen
+                    .get(&offset)
+                    .is_some_and(|tombstone_first_seen| tombstone_first_seen + RETENTION <= now);
             if from <= offset && !is_there && !may_be_gone {
                 return Err(format!("the latest record of {key:?}, at {offset}, is missing"));
             }
@@ -562,42 +565,42 @@ impl Model {
 
 const RETENTION: Timestamp = 1000;
 
-fn run(steps: &[Step]) -> Result<(), TestCaseError> {
+fn run(steps: &[CompactionStep]) -> Result<(), TestCaseError> {
     let dir = tempfile::tempdir().unwrap();
     let config = || config().delete_retention(Duration::from_millis(RETENTION as u64)).internal_segment_bytes(300);
     let open = || open_faulty(dir.path(), config());
     let (mut log, mut faults) = open();
-    let (mut model, mut now) = (Model::default(), 1000);
+    let (mut model, mut now) = (CompactionModel::default(), 1000);
     for step in steps {
         let reader = log.fetch(log.log_start(), FetchBudget::new(250)).unwrap();
-        let meet = |model: &mut Model, now: Timestamp| {
+        let record_tombstones = |model: &mut CompactionModel, now: Timestamp| {
             let tombstones = (0..).zip(&model.sent).filter(|(_, (_, value))| value.is_none());
             let offsets: Vec<Offset> = tombstones.map(|(offset, _)| offset).collect();
-            offsets.into_iter().for_each(|offset| _ = model.met.entry(offset).or_insert(now));
+            offsets.into_iter().for_each(|offset| _ = model.tombstone_first_seen.entry(offset).or_insert(now));
         };
         match step {
-            Step::Append(records) => {
+            CompactionStep::Append(records) => {
                 let value = |at: usize| format!("value {}", model.sent.len() + at).into_bytes();
-                let records: Vec<Sent> =
+                let records: Vec<KeyValue> =
                     records.iter().enumerate().map(|(at, (key, has))| (vec![*key], has.then(|| value(at)))).collect();
                 append(&log, &records);
                 model.sent.extend(records);
             }
-            Step::Clean { after, memory } => {
+            CompactionStep::Clean { after, memory } => {
                 now += after;
-                meet(&mut model, now);
-                log.clean(CleaningMemory { bytes: *memory, load_factor: 0.9 }, now, &|_| true).unwrap();
+                record_tombstones(&mut model, now);
+                log.clean(CleanerMemory { bytes: *memory, load_factor: 0.9 }, now, &|_| true).unwrap();
             }
-            Step::Reopen => {
+            CompactionStep::Reopen => {
                 log.close().unwrap();
                 drop(log);
                 (log, faults) = open();
             }
-            Step::Crash { changes, memory } => {
-                meet(&mut model, now);
-                faults.breaks.store(true, Ordering::SeqCst);
+            CompactionStep::Crash { changes, memory } => {
+                record_tombstones(&mut model, now);
+                faults.keeps_failing.store(true, Ordering::SeqCst);
                 *faults.changes_left.lock() = Some(*changes);
-                let _ = log.clean(CleaningMemory { bytes: *memory, load_factor: 0.9 }, now, &|_| true);
+                let _ = log.clean(CleanerMemory { bytes: *memory, load_factor: 0.9 }, now, &|_| true);
                 drop(log);
                 (log, faults) = open();
             }

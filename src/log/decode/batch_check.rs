@@ -1,9 +1,9 @@
 //! Validation of fetched batches, and the decision whether their records are returned.
 
-use super::crc_cache::{self, RightPart};
+use super::crc_cache::{self, VerifiedChunk};
 use crate::error::{Error, ErrorKind};
 use crate::log::fetch::read::Fetched;
-use crate::log::producer::aborted_txns::{Outcome, Transactions};
+use crate::log::producer::aborted_txns::{TransactionOutcome, UncommittedTransactions};
 use crate::record::{Batch, Compression, Malformed};
 use crate::segment::{bad_offsets, follows};
 use crate::sys::prefetch;
@@ -21,17 +21,17 @@ pub(in crate::log) struct BatchCheck<'a> {
 
 /// A position at a batch boundary within a fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(in crate::log) struct Place {
+pub(in crate::log) struct BatchCursor {
     /// Index of the slice.
     pub(in crate::log) slice: usize,
     /// Byte position within the slice.
     pub(in crate::log) position: usize,
     /// Whether the batch at this position is being decompressed in chunks and has been partly returned. The next offset
     /// shows how far.
-    pub(in crate::log) is_within: bool,
+    pub(in crate::log) is_partly_read: bool,
 }
 
-impl Place {
+impl BatchCursor {
     /// Returns whether no batch of `fetched` follows this position.
     pub(in crate::log) fn is_end_of(self, fetched: &Fetched) -> bool {
         let slices = fetched.parts();
@@ -41,52 +41,52 @@ impl Place {
 
 /// How the records of a valid batch are to be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) enum Shown {
+pub(in crate::log) enum BatchContent {
     /// The records are uncompressed and can be read in place.
     Plain,
     /// The records must be decompressed first.
     Compressed(Compression),
     /// The batch is skipped, because it is a control batch or not committed.
-    Nothing,
+    Skipped,
 }
 
 /// The reason why decoding stops before a batch.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::log) enum Unreadable {
+pub(in crate::log) enum DecodeFailure {
     Malformed(Malformed),
     /// It is not known whether the batch's transaction was committed.
     UnknownOutcome,
     /// The decompression limit of this decode has been reached.
-    Full,
+    DecompressionLimit,
 }
 
-impl From<Malformed> for Unreadable {
+impl From<Malformed> for DecodeFailure {
     fn from(malformed: Malformed) -> Self {
-        Unreadable::Malformed(malformed)
+        DecodeFailure::Malformed(malformed)
     }
 }
 
 /// Returns the transaction outcome of a batch. Without a transaction list, every batch counts as committed.
-pub(in crate::log) fn outcome(transactions: Option<&Transactions>, batch: &Batch<'_>) -> Outcome {
+pub(in crate::log) fn outcome(transactions: Option<&UncommittedTransactions>, batch: &Batch<'_>) -> TransactionOutcome {
     match transactions {
         Some(transactions) if batch.is_transactional() && !batch.is_control() => transactions.outcome(batch),
-        _ => Outcome::Committed,
+        _ => TransactionOutcome::Committed,
     }
 }
 
 /// Prefetches the bytes after a batch into the CPU cache while its records are processed. It prefetches a little per
 /// record, because one large prefetch would stall the current loads.
 #[derive(Clone, Debug)]
-pub(in crate::log) struct Ahead<'a>(std::slice::Iter<'a, [u8; 128]>);
+pub(in crate::log) struct Prefetcher<'a>(std::slice::Iter<'a, [u8; 128]>);
 
-impl<'a> Ahead<'a> {
-    pub(in crate::log) fn new(behind: &'a [u8]) -> Self {
-        Ahead(behind.as_chunks().0.iter())
+impl<'a> Prefetcher<'a> {
+    pub(in crate::log) fn new(following: &'a [u8]) -> Self {
+        Prefetcher(following.as_chunks().0.iter())
     }
 
     /// Prefetches the next 128 bytes.
     #[inline(always)]
-    pub(in crate::log) fn bring_near(&mut self) {
+    pub(in crate::log) fn prefetch_next(&mut self) {
         if let Some(bytes) = self.0.next() {
             prefetch(bytes);
         }
@@ -100,11 +100,14 @@ impl<'a> BatchCheck<'a> {
 
     /// Returns the batch at `cursor` and the rest of its slice, or `None` after the last batch. At the end of a slice,
     /// moves `cursor` to the next one.
-    pub(in crate::log) fn batch_at(&self, at: &mut Place) -> Result<Option<(Batch<'a>, &'a [u8])>, Malformed> {
-        while let Some(slice) = self.fetched.parts().get(at.slice) {
-            let bytes = slice.bytes().get(at.position..).unwrap_or_default();
+    pub(in crate::log) fn batch_at(
+        &self,
+        cursor: &mut BatchCursor,
+    ) -> Result<Option<(Batch<'a>, &'a [u8])>, Malformed> {
+        while let Some(slice) = self.fetched.parts().get(cursor.slice) {
+            let bytes = slice.bytes().get(cursor.position..).unwrap_or_default();
             if bytes.is_empty() {
-                *at = Place { slice: at.slice + 1, ..Place::default() };
+                *cursor = BatchCursor { slice: cursor.slice + 1, ..BatchCursor::default() };
                 continue;
             }
             let batch = Batch::first(bytes)?.ok_or(Malformed::SizeBeyondEnd)?;
@@ -114,20 +117,20 @@ impl<'a> BatchCheck<'a> {
     }
 
     /// Returns the chunk of the batch that contains the fetch offset, if the checksum cache can verify it.
-    pub(in crate::log) fn known_part(&self, batch: &Batch<'_>) -> Option<RightPart> {
-        let may_be_known = self.is_entered_within(batch);
+    pub(in crate::log) fn cached_chunk(&self, batch: &Batch<'_>) -> Option<VerifiedChunk> {
+        let may_be_known = self.starts_mid_batch(batch);
         may_be_known.then(|| crc_cache::find(batch, self.fetched.offset())).flatten()
     }
 
     /// Adds a fully verified batch to the checksum cache, if the fetch starts in the middle of it.
-    pub(in crate::log) fn note_compared(&self, batch: &Batch<'_>) {
-        if self.is_entered_within(batch) {
-            crc_cache::note(batch);
+    pub(in crate::log) fn record_verified(&self, batch: &Batch<'_>) {
+        if self.starts_mid_batch(batch) {
+            crc_cache::record_access(batch);
         }
     }
 
     /// Returns whether the fetch starts in the middle of this batch, and a chunk of it could be verified separately.
-    fn is_entered_within(&self, batch: &Batch<'_>) -> bool {
+    fn starts_mid_batch(&self, batch: &Batch<'_>) -> bool {
         self.is_first()
             && self.check_crcs
             && batch.base_offset() < self.fetched.offset()
@@ -142,34 +145,34 @@ impl<'a> BatchCheck<'a> {
         batch: &Batch<'_>,
         rest: &[u8],
         next: usize,
-        is_enough: bool,
-    ) -> Result<Shown, Unreadable> {
-        if self.reaches_too_far(batch, rest, next) {
+        is_chunk_verified: bool,
+    ) -> Result<BatchContent, DecodeFailure> {
+        if self.has_implausible_end(batch, rest, next) {
             return Err(bad_offsets(batch).into());
         }
         let follows = self.expected.is_none_or(|expected| follows(batch, expected, self.fetched.gaps_below()));
         if !follows || batch.last_offset() < self.fetched.offset() {
             return Err(bad_offsets(batch).into());
         }
-        if self.check_crcs && !is_enough {
+        if self.check_crcs && !is_chunk_verified {
             batch.verify_crc()?;
         }
         match outcome(self.fetched.transactions.as_deref(), batch) {
-            Outcome::Committed => {}
-            Outcome::NotCommitted => return Ok(Shown::Nothing),
-            Outcome::Unknown => return Err(Unreadable::UnknownOutcome),
+            TransactionOutcome::Committed => {}
+            TransactionOutcome::NotCommitted => return Ok(BatchContent::Skipped),
+            TransactionOutcome::Unknown => return Err(DecodeFailure::UnknownOutcome),
         }
         match batch.compression()? {
-            _ if batch.is_control() => Ok(Shown::Nothing),
-            Compression::None => Ok(Shown::Plain),
-            compression => Ok(Shown::Compressed(compression)),
+            _ if batch.is_control() => Ok(BatchContent::Skipped),
+            Compression::None => Ok(BatchContent::Plain),
+            compression => Ok(BatchContent::Compressed(compression)),
         }
     }
 
     /// Returns whether a batch takes the fast path: it starts at `expected`, is valid, and all its records can be read
     /// in place. Otherwise the caller uses [`check`](BatchCheck::check).
     #[inline]
-    pub(in crate::log) fn is_usual(&self, batch: &Batch<'_>, expected: Offset) -> bool {
+    pub(in crate::log) fn is_fast_path(&self, batch: &Batch<'_>, expected: Offset) -> bool {
         batch.base_offset() == expected
             && self.fetched.gaps_below() <= expected
             && batch.next_offset() <= self.fetched.high_watermark()
@@ -180,7 +183,7 @@ impl<'a> BatchCheck<'a> {
     /// Returns whether a batch claims to end after the high watermark or, where offset gaps are allowed, after the
     /// start of the next batch. No checksum covers the base offset, so a corrupt one can look like a gap and make the
     /// reader skip records. Where gaps are not allowed, the previous batch determines the base offset.
-    fn reaches_too_far(&self, batch: &Batch<'_>, rest: &[u8], next: usize) -> bool {
+    fn has_implausible_end(&self, batch: &Batch<'_>, rest: &[u8], next: usize) -> bool {
         let end = batch.next_offset();
         if self.fetched.high_watermark() < end {
             return true;
@@ -188,23 +191,23 @@ impl<'a> BatchCheck<'a> {
         // Use the expected offset, because the batch's own base offset is the value in doubt.
         let begin = self.expected.unwrap_or(self.fetched.offset()).min(batch.base_offset());
         let may_leave_gap = begin < self.fetched.gaps_below();
-        may_leave_gap && self.begin_of(rest, next).is_some_and(|begin| begin < end)
+        may_leave_gap && self.next_base_offset(rest, next).is_some_and(|begin| begin < end)
     }
 
     #[cold]
-    fn begin_of(&self, rest: &[u8], next: usize) -> Option<Offset> {
+    fn next_base_offset(&self, rest: &[u8], next: usize) -> Option<Offset> {
         let begin = |bytes| Batch::first(bytes).ok().flatten().map(|batch: Batch<'_>| batch.base_offset());
         if !rest.is_empty() {
             return begin(rest);
         }
         match self.fetched.parts().get(next) {
             Some(slice) => begin(slice.bytes()),
-            None => self.fetched.behind(),
+            None => self.fetched.following_offset(),
         }
     }
 
     /// Advances past the current batch. The next one must start at `next_offset`.
-    pub(in crate::log) fn expect(&mut self, next_offset: Offset) {
+    pub(in crate::log) fn advance_to(&mut self, next_offset: Offset) {
         self.expected = Some(next_offset);
     }
 
@@ -215,27 +218,27 @@ impl<'a> BatchCheck<'a> {
 
     /// Builds the error for the batch at `cursor`.
     #[cold]
-    pub(in crate::log) fn error(&self, at: Place, unreadable: Unreadable) -> Error {
+    pub(in crate::log) fn error(&self, cursor: BatchCursor, failure: DecodeFailure) -> Error {
         let corrupt = |reason: String| {
             let offset = self.expected.unwrap_or(0).max(self.fetched.offset());
             ErrorKind::CorruptRecord { offset, reason }
         };
-        let kind = match unreadable {
-            Unreadable::Malformed(Malformed::UnsupportedCompression(codec)) => {
+        let kind = match failure {
+            DecodeFailure::Malformed(Malformed::UnsupportedCompression(codec)) => {
                 ErrorKind::UnsupportedCompression { codec }
             }
-            Unreadable::Malformed(malformed) => corrupt(malformed.to_string()),
-            Unreadable::UnknownOutcome => corrupt(
+            DecodeFailure::Malformed(malformed) => corrupt(malformed.to_string()),
+            DecodeFailure::UnknownOutcome => corrupt(
                 "it is not known whether this transaction was committed, because the log is damaged where its \
                  marker may be; use read_uncommitted to read its records"
                     .to_owned(),
             ),
-            Unreadable::Full => corrupt("its records do not fit into memory".to_owned()), // never happens for the first batch
+            DecodeFailure::DecompressionLimit => corrupt("its records do not fit into memory".to_owned()), // never happens for the first batch
         };
         let error = Error::new(kind).in_partition(self.fetched.partition());
-        match self.fetched.parts().get(at.slice) {
+        match self.fetched.parts().get(cursor.slice) {
             Some(slice) => {
-                error.at_file(&slice.segment.path()).at_file_pos(u64::from(slice.range.start) + at.position as u64)
+                error.at_file(&slice.segment.path()).at_file_pos(u64::from(slice.range.start) + cursor.position as u64)
             }
             None => error,
         }

@@ -6,112 +6,112 @@
 
 use bytes::Bytes;
 
-use crate::record::{InflateBuffer, Inflater};
+use crate::record::{DecompressBuffer, Decompressor};
 use crate::sync::{Arc, Mutex};
 
 /// The most bytes that one decode decompresses, unless its first batch alone is larger. This bounds the memory of a
 /// fetch of compressed batches, and is about the size of a core's cache.
-pub(in crate::log) const INFLATED_PER_DECODE: usize = 4 << 20;
+pub(in crate::log) const DECOMPRESSED_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum number of pooled buffers, and of pooled decompressors.
-const KEPT: usize = 4;
+const POOL_LEN_MAX: usize = 4;
 
 /// The largest buffer capacity that is pooled. Growth by doubling can reach twice the needed size.
-const KEPT_CAPACITY: usize = 2 * INFLATED_PER_DECODE;
+const POOLED_CAPACITY_MAX: usize = 2 * DECOMPRESSED_BYTES_MAX;
 
-static SPARE: Mutex<Spare> = Mutex::new(Spare { inflaters: Vec::new(), buffers: Vec::new() });
+static POOL: Mutex<BufferPool> = Mutex::new(BufferPool { decompressors: Vec::new(), buffers: Vec::new() });
 
-struct Spare {
-    inflaters: Vec<Inflater>,
-    buffers: Vec<InflateBuffer>,
+struct BufferPool {
+    decompressors: Vec<Decompressor>,
+    buffers: Vec<DecompressBuffer>,
 }
 
 /// Takes a decompressor and a buffer from the pool, or creates them.
-pub(in crate::log) fn take_inflater() -> Inflater {
-    let mut spare = SPARE.lock();
-    let mut inflater = spare.inflaters.pop().unwrap_or_default();
-    inflater.out = spare.buffers.pop().unwrap_or_default();
-    inflater
+pub(in crate::log) fn take_decompressor() -> Decompressor {
+    let mut pool = POOL.lock();
+    let mut decompressor = pool.decompressors.pop().unwrap_or_default();
+    decompressor.out = pool.buffers.pop().unwrap_or_default();
+    decompressor
 }
 
 /// Returns the decompressor to the pool. Returns its output, unless that is empty.
-pub(in crate::log) fn finish(mut inflater: Inflater) -> Option<Arc<Inflated>> {
-    let buffer = std::mem::take(&mut inflater.out);
-    let mut spare = SPARE.lock();
-    if spare.inflaters.len() < KEPT {
-        spare.inflaters.push(inflater);
+pub(in crate::log) fn release_decompressor(mut decompressor: Decompressor) -> Option<Arc<DecompressedBuffer>> {
+    let buffer = std::mem::take(&mut decompressor.out);
+    let mut pool = POOL.lock();
+    if pool.decompressors.len() < POOL_LEN_MAX {
+        pool.decompressors.push(decompressor);
     }
-    drop(spare);
-    let inflated = Inflated(buffer); // returns to the pool on drop if it is empty
-    (inflated.0.len() > 0).then(|| Arc::new(inflated))
+    drop(pool);
+    let decompressed = DecompressedBuffer(buffer); // returns to the pool on drop if it is empty
+    (decompressed.0.len() > 0).then(|| Arc::new(decompressed))
 }
 
 /// A pooled decompressor for records that are only inspected. Dropping it returns it and its buffer to the pool.
-pub(crate) struct Inflating(Inflater);
+pub(crate) struct PooledDecompressor(Decompressor);
 
-impl Inflating {
+impl PooledDecompressor {
     /// Takes a decompressor and a buffer from the pool, or creates them.
-    pub(crate) fn begin() -> Self {
-        Inflating(take_inflater())
+    pub(crate) fn take() -> Self {
+        PooledDecompressor(take_decompressor())
     }
 }
 
-impl std::ops::Deref for Inflating {
-    type Target = Inflater;
+impl std::ops::Deref for PooledDecompressor {
+    type Target = Decompressor;
 
-    fn deref(&self) -> &Inflater {
+    fn deref(&self) -> &Decompressor {
         &self.0
     }
 }
 
-impl std::ops::DerefMut for Inflating {
-    fn deref_mut(&mut self) -> &mut Inflater {
+impl std::ops::DerefMut for PooledDecompressor {
+    fn deref_mut(&mut self) -> &mut Decompressor {
         &mut self.0
     }
 }
 
-impl Drop for Inflating {
+impl Drop for PooledDecompressor {
     fn drop(&mut self) {
-        drop(finish(std::mem::take(&mut self.0)));
+        drop(release_decompressor(std::mem::take(&mut self.0)));
     }
 }
 
 /// A buffer of decompressed records, which returns to the pool when it is dropped.
-pub(in crate::log) struct Inflated(InflateBuffer);
+pub(in crate::log) struct DecompressedBuffer(DecompressBuffer);
 
-impl Inflated {
+impl DecompressedBuffer {
     pub(in crate::log) fn bytes(&self) -> &[u8] {
         self.0.as_slice()
     }
 
     /// Returns the content as `Bytes` that keep the buffer alive.
     pub(in crate::log) fn share(self: &Arc<Self>) -> Bytes {
-        Bytes::from_owner(Shared(Arc::clone(self)))
+        Bytes::from_owner(DecompressedBytesOwner(Arc::clone(self)))
     }
 }
 
-impl std::fmt::Debug for Inflated {
+impl std::fmt::Debug for DecompressedBuffer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Inflated").field(&self.0.len()).finish()
     }
 }
 
-impl Drop for Inflated {
+impl Drop for DecompressedBuffer {
     fn drop(&mut self) {
         let mut buffer = std::mem::take(&mut self.0);
-        if (1..=KEPT_CAPACITY).contains(&buffer.capacity()) {
+        if (1..=POOLED_CAPACITY_MAX).contains(&buffer.capacity()) {
             buffer.clear();
-            let mut spare = SPARE.lock();
-            if spare.buffers.len() < KEPT {
-                spare.buffers.push(buffer);
+            let mut pool = POOL.lock();
+            if pool.buffers.len() < POOL_LEN_MAX {
+                pool.buffers.push(buffer);
             }
         }
     }
 }
 
-struct Shared(Arc<Inflated>);
+struct DecompressedBytesOwner(Arc<DecompressedBuffer>);
 
-impl AsRef<[u8]> for Shared {
+impl AsRef<[u8]> for DecompressedBytesOwner {
     fn as_ref(&self) -> &[u8] {
         self.0.bytes()
     }
@@ -123,10 +123,11 @@ mod tests {
 
     #[test]
     fn pool_size_is_bounded() {
-        let held: Vec<_> = (0..3 * KEPT).map(|_| take_inflater()).collect();
-        held.into_iter().for_each(|inflater| assert!(finish(inflater).is_none(), "nothing was decompressed"));
-        let spare = SPARE.lock();
-        assert!(spare.inflaters.len() <= KEPT && spare.buffers.len() <= KEPT);
-        assert!(spare.buffers.iter().all(|buffer| buffer.capacity() <= KEPT_CAPACITY));
+        let held: Vec<_> = (0..3 * POOL_LEN_MAX).map(|_| take_decompressor()).collect();
+        held.into_iter()
+            .for_each(|decompressor| assert!(release_decompressor(decompressor).is_none(), "nothing was decompressed"));
+        let pool = POOL.lock();
+        assert!(pool.decompressors.len() <= POOL_LEN_MAX && pool.buffers.len() <= POOL_LEN_MAX);
+        assert!(pool.buffers.iter().all(|buffer| buffer.capacity() <= POOLED_CAPACITY_MAX));
     }
 }

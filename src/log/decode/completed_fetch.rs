@@ -1,7 +1,7 @@
 //! A completed fetch whose records are taken a few at a time.
 
-use super::batch_check::Place;
-use super::decoder::Decode;
+use super::batch_check::BatchCursor;
+use super::decoder::FetchDecoder;
 use super::records::Records;
 use crate::error::Result;
 use crate::log::fetch::read::Fetched;
@@ -11,19 +11,19 @@ use crate::types::Offset;
 /// The fetched records of one partition, drained from the front. A batch is validated only when its records are
 /// requested, so it is still in the CPU cache when they are read, and unrequested batches are never decompressed.
 #[derive(Debug)]
-pub(crate) struct RecordQueue {
+pub(crate) struct CompletedFetch {
     fetched: Fetched,
     check_crcs: bool,
     /// Records that have been validated but not yet taken.
     ready: Records,
     /// Position of the first batch that has not been validated.
-    unchecked: Place,
+    unchecked: BatchCursor,
 }
 
-impl RecordQueue {
+impl CompletedFetch {
     pub(crate) fn new(fetched: Fetched, check_crcs: bool) -> Self {
         let ready = Records::empty(fetched.partition().clone(), fetched.offset());
-        RecordQueue { ready, unchecked: Place::default(), fetched, check_crcs }
+        CompletedFetch { ready, unchecked: BatchCursor::default(), fetched, check_crcs }
     }
 
     /// Takes the next `count` records. Returns fewer at the end of the fetch, before a corrupt batch, or at the
@@ -34,7 +34,7 @@ impl RecordQueue {
     ///
     /// The errors of [`Fetched::decode`], for the next batch.
     pub(crate) fn take(&mut self, count: usize) -> Result<Records> {
-        self.check(count)?;
+        self.decode_up_to(count)?;
         Ok(self.ready.split_to(count))
     }
 
@@ -42,9 +42,9 @@ impl RecordQueue {
     ///
     /// # Errors
     ///
-    /// The errors of [`take`](RecordQueue::take).
+    /// The errors of [`take`](CompletedFetch::take).
     pub(crate) fn take_batches(&mut self, count: usize) -> Result<Records> {
-        self.check(count)?;
+        self.decode_up_to(count)?;
         let last = count.checked_sub(1).and_then(|at| self.ready.iter().nth(at)).map(|record| record.offset());
         let end = last.map_or(0, |last| self.end_of_batch(last));
         let count = self.ready.iter().take_while(|record| record.offset() < end).count().max(count);
@@ -66,9 +66,9 @@ impl RecordQueue {
     }
 
     /// Decodes batches until `count` records are ready, if there are that many.
-    fn check(&mut self, count: usize) -> Result<()> {
+    fn decode_up_to(&mut self, count: usize) -> Result<()> {
         if self.ready.len() < count {
-            let decode = Decode::new(&self.fetched, self.check_crcs, self.unchecked, self.ready.next_offset());
+            let decode = FetchDecoder::new(&self.fetched, self.check_crcs, self.unchecked, self.ready.next_offset());
             self.unchecked = decode.add_to(&mut self.ready, count)?;
         }
         Ok(())
@@ -92,7 +92,7 @@ mod tests {
 
     use super::*;
     use crate::config::TopicConfig;
-    use crate::log::{FetchBudget, LeftBy, Log, LogPlace};
+    use crate::log::{FetchBudget, LastShutdown, Log, LogContext};
     use crate::record::{BatchBuilder, Compression};
     use crate::sync::Arc;
     use crate::sys::{FileExt, OpenFiles, RealDisk};
@@ -100,7 +100,7 @@ mod tests {
 
     /// Creates a log in `dir` with one batch per entry of `batches`, which gives its record count and codec.
     fn log(dir: &std::path::Path, batches: &[(i64, Compression)]) -> Log {
-        let place = LogPlace {
+        let context = LogContext {
             partition: TopicPartition::new("t", 0),
             dir: dir.into(),
             disk: Arc::new(RealDisk::default()),
@@ -111,7 +111,7 @@ mod tests {
             config: TopicConfig::new().durability(Durability::Os).internal_segment_bytes(400),
             gaps_below: 0,
         };
-        let (log, _) = Log::open(place, LeftBy::Crash).unwrap();
+        let (log, _) = Log::open(context, LastShutdown::Crash).unwrap();
         for (count, compression) in batches {
             let mut builder = BatchBuilder::new();
             (0..*count).for_each(|time| _ = builder.push(time, None, Some(&[7; 20]), std::iter::empty()));
@@ -137,7 +137,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let log = log(dir.path(), &batches);
             let start = start.min(log.log_end() - 1);
-            let mut queue = RecordQueue::new(log.fetch(start, FetchBudget::new(1 << 20)).unwrap(), true);
+            let mut queue = CompletedFetch::new(log.fetch(start, FetchBudget::new(1 << 20)).unwrap(), true);
             let is_plain = batches.iter().all(|(_, compression)| *compression == Compression::None);
             let mut next = start;
             for count in counts.into_iter().cycle() {
@@ -164,7 +164,7 @@ mod tests {
         let batch = bytes.len() / 3;
         bytes[2 * batch + 70] ^= 1;
         std::fs::File::options().write(true).open(&path).unwrap().write_all_at(&bytes, 0).unwrap(); // in place, because it is mapped
-        let mut queue = RecordQueue::new(log.fetch(0, FetchBudget::new(1 << 20)).unwrap(), true);
+        let mut queue = CompletedFetch::new(log.fetch(0, FetchBudget::new(1 << 20)).unwrap(), true);
         assert_eq!([3, 3].map(|count| queue.take(count).unwrap().next_offset()), [3, 4]);
         let errors = [(); 2].map(|()| queue.take(4).unwrap_err().to_string());
         assert_eq!(errors[0], errors[1]);

@@ -13,69 +13,69 @@ use crate::sys::prefetch;
 use crate::types::Offset;
 
 /// The smallest size of a batch's records that is cached. Smaller batches are verified as fast as a cache lookup.
-const LARGE: usize = 8 << 10;
+const CACHED_BATCH_BYTES_MIN: usize = 8 << 10;
 
 /// Maximum number of chunks per batch.
-const PARTS: usize = 64;
+const CHUNKS_MAX: usize = 64;
 
 /// Minimum size of a chunk in bytes.
-const PART_BYTES_MIN: usize = 1 << 10;
+const CHUNK_BYTES_MIN: usize = 1 << 10;
 
 /// The cache is set-associative, with this many entries in each of `SETS` sets.
 const WAYS: usize = 4;
-const PLACES: usize = 4096;
+const SETS: usize = 4096;
 
-static KNOWN: [Mutex<Place>; PLACES] = [const { Mutex::new(Place::new()) }; PLACES];
+static CACHE: [Mutex<CacheSet>; SETS] = [const { Mutex::new(CacheSet::new()) }; SETS];
 
 /// One set of the cache, with the most recent batches that map to it.
-struct Place {
-    entered: [Entered; WAYS],
+struct CacheSet {
+    entries: [CacheEntry; WAYS],
     /// Index of the entry to evict next.
     oldest: usize,
 }
 
 /// A cache entry for a batch in the middle of which a fetch has started.
-struct Entered {
+struct CacheEntry {
     base_offset: Offset,
     crc: u32,
     /// The chunk checksums, which are computed on the second such fetch.
-    known: Option<Box<Known>>,
+    checksums: Option<Box<ChunkChecksums>>,
 }
 
-impl Entered {
-    fn is(&self, batch: &Batch<'_>) -> bool {
+impl CacheEntry {
+    fn matches(&self, batch: &Batch<'_>) -> bool {
         self.crc == batch.crc() && self.base_offset == batch.base_offset()
     }
 }
 
-impl Place {
+impl CacheSet {
     const fn new() -> Self {
-        Place { entered: [const { Entered { base_offset: 0, crc: 0, known: None } }; WAYS], oldest: 0 }
+        CacheSet { entries: [const { CacheEntry { base_offset: 0, crc: 0, checksums: None } }; WAYS], oldest: 0 }
     }
 }
 
-struct Known {
+struct ChunkChecksums {
     header: BatchHeader,
     /// The chunks in order, from the first record. Empty if the batch must be verified as a whole.
-    parts: Vec<Part>,
+    chunks: Vec<ChunkChecksum>,
 }
 
-impl Known {
+impl ChunkChecksums {
     /// Returns the chunk that contains offset delta `delta`, and the chunk after it. The batch spans `deltas` offsets.
-    fn part(&self, delta: usize, deltas: usize) -> Option<(Part, Option<Part>)> {
-        let mut at = delta * self.parts.len() / deltas; // an estimate that is always close
-        while delta < self.parts.get(at)?.delta as usize {
+    fn chunk(&self, delta: usize, deltas: usize) -> Option<(ChunkChecksum, Option<ChunkChecksum>)> {
+        let mut at = delta * self.chunks.len() / deltas; // an estimate that is always close
+        while delta < self.chunks.get(at)?.delta as usize {
             at = at.checked_sub(1)?;
         }
-        while self.parts.get(at + 1).is_some_and(|next| next.delta as usize <= delta) {
+        while self.chunks.get(at + 1).is_some_and(|next| next.delta as usize <= delta) {
             at += 1;
         }
-        Some((*self.parts.get(at)?, self.parts.get(at + 1).copied()))
+        Some((*self.chunks.get(at)?, self.chunks.get(at + 1).copied()))
     }
 }
 
 #[derive(Clone, Copy)]
-struct Part {
+struct ChunkChecksum {
     /// Offset delta of the chunk's first record.
     delta: u32,
     /// Index of the chunk's first record in the batch. `position` is its byte position within the records.
@@ -86,7 +86,7 @@ struct Part {
 
 /// A chunk of a batch's records whose checksum has been verified.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::log) struct RightPart {
+pub(in crate::log) struct VerifiedChunk {
     /// Byte position of the chunk within the batch's records.
     pub(in crate::log) position: usize,
     /// Offset of the chunk's first record.
@@ -94,57 +94,57 @@ pub(in crate::log) struct RightPart {
     /// Number of records in the chunk.
     pub(in crate::log) count: usize,
     /// Number of records in the batch after the chunk.
-    pub(in crate::log) behind: usize,
+    pub(in crate::log) records_after: usize,
 }
 
 /// Returns the chunk of `batch` that contains `offset`, if it is cached and its checksum matches.
-pub(in crate::log) fn find(batch: &Batch<'_>, offset: Offset) -> Option<RightPart> {
+pub(in crate::log) fn find(batch: &Batch<'_>, offset: Offset) -> Option<VerifiedChunk> {
     let delta = usize::try_from(offset - batch.base_offset()).ok()?;
     let deltas = usize::try_from(batch.last_offset_delta()).ok()? + 1;
     let (bytes, records) = (batch.records_bytes(), usize::try_from(batch.record_count()).ok()?);
-    if bytes.len() < LARGE || deltas <= delta {
+    if bytes.len() < CACHED_BATCH_BYTES_MIN || deltas <= delta {
         return None;
     }
     // Prefetch the chunk's likely position, assuming records of equal size, while the cache is searched.
     let likely = (bytes.len() as u64 * delta as u64 / deltas as u64) as usize;
-    let around = bytes.get(likely.saturating_sub(PART_BYTES_MIN)..).unwrap_or_default();
-    prefetch(around.get(..2 * PART_BYTES_MIN).unwrap_or(around));
-    let place = place_of(batch)?.lock();
-    let known = place.entered.iter().find(|entered| entered.is(batch))?.known.as_ref()?;
-    if known.header != **batch {
+    let around = bytes.get(likely.saturating_sub(CHUNK_BYTES_MIN)..).unwrap_or_default();
+    prefetch(around.get(..2 * CHUNK_BYTES_MIN).unwrap_or(around));
+    let set = cache_set(batch)?.lock();
+    let checksums = set.entries.iter().find(|entry| entry.matches(batch))?.checksums.as_ref()?;
+    if checksums.header != **batch {
         return None;
     }
-    let (part, next) = known.part(delta, deltas)?;
-    drop(place);
-    let from = part.position as usize;
+    let (chunk, next) = checksums.chunk(delta, deltas)?;
+    drop(set);
+    let from = chunk.position as usize;
     let to = next.map_or(bytes.len(), |next| next.position as usize);
     let end = next.map_or(records, |next| next.index as usize);
-    let is_right = crc32c(bytes.get(from..to)?) == part.crc;
-    is_right.then_some(RightPart {
+    let is_valid = crc32c(bytes.get(from..to)?) == chunk.crc;
+    is_valid.then_some(VerifiedChunk {
         position: from,
-        offset: batch.base_offset() + Offset::from(part.delta),
-        count: end.checked_sub(part.index as usize)?,
-        behind: records.checked_sub(end)?,
+        offset: batch.base_offset() + Offset::from(chunk.delta),
+        count: end.checked_sub(chunk.index as usize)?,
+        records_after: records.checked_sub(end)?,
     })
 }
 
 /// Records that a fetch started in the middle of an uncompressed batch whose checksum has just been verified.
 #[cold]
-pub(in crate::log) fn note(batch: &Batch<'_>) {
-    let Some(place) = place_of(batch).filter(|_| LARGE <= batch.records_bytes().len()) else { return };
-    let mut place = place.lock();
-    let Place { entered, oldest } = &mut *place;
-    match entered.iter_mut().find(|entered| entered.is(batch)) {
-        Some(again) if again.known.as_ref().is_some_and(|known| known.header == **batch) => {}
-        Some(again) => {
+pub(in crate::log) fn record_access(batch: &Batch<'_>) {
+    let Some(set) = cache_set(batch).filter(|_| CACHED_BATCH_BYTES_MIN <= batch.records_bytes().len()) else { return };
+    let mut set = set.lock();
+    let CacheSet { entries: entered, oldest } = &mut *set;
+    match entered.iter_mut().find(|entered| entered.matches(batch)) {
+        Some(existing) if existing.checksums.as_ref().is_some_and(|checksums| checksums.header == **batch) => {}
+        Some(existing) => {
             // Verify the batch again, because a page may have been evicted and reread with different content in the
             // meantime.
-            let parts = parts_of(batch).filter(|_| batch.verify_crc().is_ok()).unwrap_or_default();
-            again.known = Some(Box::new(Known { header: **batch, parts }));
+            let chunks = compute_chunks(batch).filter(|_| batch.verify_crc().is_ok()).unwrap_or_default();
+            existing.checksums = Some(Box::new(ChunkChecksums { header: **batch, chunks }));
         }
         None => {
             if let Some(replaced) = entered.get_mut(*oldest) {
-                *replaced = Entered { base_offset: batch.base_offset(), crc: batch.crc(), known: None };
+                *replaced = CacheEntry { base_offset: batch.base_offset(), crc: batch.crc(), checksums: None };
             }
             *oldest = (*oldest + 1) % WAYS;
         }
@@ -152,34 +152,34 @@ pub(in crate::log) fn note(batch: &Batch<'_>) {
 }
 
 /// Splits the records of a batch into chunks and computes their checksums. Returns `None` if the records are malformed.
-fn parts_of(batch: &Batch<'_>) -> Option<Vec<Part>> {
+fn compute_chunks(batch: &Batch<'_>) -> Option<Vec<ChunkChecksum>> {
     let bytes = batch.records_bytes();
-    let enough = (bytes.len() / PARTS + 1).max(PART_BYTES_MIN);
+    let chunk_bytes = (bytes.len() / CHUNKS_MAX + 1).max(CHUNK_BYTES_MIN);
     let mut records = RecordIter::new(*batch, bytes);
-    let (mut parts, mut begin, mut index) = (Vec::with_capacity(PARTS), (0, 0), 0);
+    let (mut chunks, mut begin, mut index) = (Vec::with_capacity(CHUNKS_MAX), (0, 0), 0);
     let (mut delta, mut previous) = (None, -1);
     while let Some(record) = records.next() {
         let found = record.offset() - batch.base_offset();
-        if found <= previous || Offset::from(batch.last_offset_delta()) < found || !record.has_headers() {
+        if found <= previous || Offset::from(batch.last_offset_delta()) < found || !record.has_valid_headers() {
             return None;
         }
         previous = found;
         let first = *delta.get_or_insert(found);
         index += 1;
-        let (end, is_last) = (records.position(), records.left() == 0);
-        if is_last || begin.1 + enough <= end {
+        let (end, is_last) = (records.position(), records.remaining() == 0);
+        if is_last || begin.1 + chunk_bytes <= end {
             let crc = crc32c(bytes.get(begin.1..end)?);
             let (first, position) = (u32::try_from(first).ok()?, u32::try_from(begin.1).ok()?);
-            parts.push(Part { delta: first, index: begin.0, position, crc });
+            chunks.push(ChunkChecksum { delta: first, index: begin.0, position, crc });
             (begin, delta) = ((index, end), None);
         }
     }
-    records.is_at_end().then_some(parts)
+    records.is_at_end().then_some(chunks)
 }
 
 /// Returns the cache set to which a batch maps.
-fn place_of(batch: &Batch<'_>) -> Option<&'static Mutex<Place>> {
-    KNOWN.get(batch.crc() as usize % PLACES)
+fn cache_set(batch: &Batch<'_>) -> Option<&'static Mutex<CacheSet>> {
+    CACHE.get(batch.crc() as usize % SETS)
 }
 
 #[cfg(test)]
@@ -203,23 +203,23 @@ mod tests {
         let batch = first(&bytes);
         for is_known in [false, false, true] {
             assert_eq!(find(&batch, 150).is_some(), is_known);
-            note(&batch);
+            record_access(&batch);
         }
         for offset in 0..200 {
-            let part = find(&batch, offset).unwrap();
-            assert!((part.offset..part.offset + part.count as Offset).contains(&offset));
-            assert_eq!(part.offset + (part.count + part.behind) as Offset, 200);
-            let mut records = RecordIter::resume(batch, batch.records_bytes(), part.position, part.count);
-            assert_eq!(records.next().unwrap().offset(), part.offset);
-            assert!(part.count < 20, "{}", part.count);
+            let chunk = find(&batch, offset).unwrap();
+            assert!((chunk.offset..chunk.offset + chunk.count as Offset).contains(&offset));
+            assert_eq!(chunk.offset + (chunk.count + chunk.records_after) as Offset, 200);
+            let mut records = RecordIter::resume(batch, batch.records_bytes(), chunk.position, chunk.count);
+            assert_eq!(records.next().unwrap().offset(), chunk.offset);
+            assert!(chunk.count < 20, "{}", chunk.count);
         }
-        assert!(find(&batch, 200).is_none_or(|part| part.offset < 200));
+        assert!(find(&batch, 200).is_none_or(|chunk| chunk.offset < 200));
     }
 
     #[test]
     fn modified_chunk_or_header_misses_cache() {
         let bytes = batch_of(150, 600);
-        (0..2).for_each(|_| note(&first(&bytes)));
+        (0..2).for_each(|_| record_access(&first(&bytes)));
         assert!(find(&first(&bytes), 100).is_some());
         let mut changed = bytes.clone();
         changed[61 + 100 * 608] ^= 1;
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn small_batches_are_not_cached() {
         let bytes = batch_of(10, 100);
-        (0..3).for_each(|_| note(&first(&bytes)));
+        (0..3).for_each(|_| record_access(&first(&bytes)));
         assert!(find(&first(&bytes), 5).is_none());
     }
 }

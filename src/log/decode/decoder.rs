@@ -1,37 +1,42 @@
 //! Decoding of a fetch into [`Records`].
 
-use super::batch_check::{Ahead, BatchCheck, Place, Shown, Unreadable};
-use super::buffer_pool::{INFLATED_PER_DECODE, finish, take_inflater};
+use super::batch_check::{BatchCheck, BatchContent, BatchCursor, DecodeFailure, Prefetcher};
+use super::buffer_pool::{DECOMPRESSED_BYTES_MAX, release_decompressor, take_decompressor};
 use super::records::Records;
 use crate::error::Result;
 use crate::log::fetch::read::Fetched;
-use crate::record::{AT_ONCE, Batch, Compression, Inflater, Malformed, RecordIter, RecordStream};
+use crate::record::{Batch, Compression, DECOMPRESS_CHUNK_LEN, Decompressor, Malformed, RecordIter, RecordStream};
 use crate::types::Offset;
 
 /// Validates the batches of a fetch in order, and appends their records to a [`Records`].
-pub(in crate::log) struct Decode<'a> {
+pub(in crate::log) struct FetchDecoder<'a> {
     check: BatchCheck<'a>,
     /// Position of the next batch.
-    at: Place,
+    cursor: BatchCursor,
     /// Taken from the pool when the first compressed batch is reached.
-    inflater: Option<Inflater>,
+    decompressor: Option<Decompressor>,
     /// The first offset to return. Batches are fetched whole, so the first batch may contain earlier records.
     from: Offset,
     /// Number of records in the first batch that precede `from`.
-    below: usize,
+    skip_count: usize,
 }
 
-impl<'a> Decode<'a> {
+impl<'a> FetchDecoder<'a> {
     /// Creates a decoder that resumes at `cursor`. `next_offset` is the offset after the records that were already
     /// decoded.
-    pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool, at: Place, next_offset: Offset) -> Self {
+    pub(in crate::log) fn new(
+        fetched: &'a Fetched,
+        check_crcs: bool,
+        cursor: BatchCursor,
+        next_offset: Offset,
+    ) -> Self {
         let mut check = BatchCheck::new(fetched, check_crcs);
-        let is_first = at == Place::default();
-        if !is_first && !at.is_within {
-            check.expect(next_offset);
+        let is_first = cursor == BatchCursor::default();
+        if !is_first && !cursor.is_partly_read {
+            check.advance_to(next_offset);
         }
         let from = if is_first { fetched.offset() } else { next_offset };
-        Decode { check, at, inflater: None, from, below: 0 }
+        FetchDecoder { check, cursor, decompressor: None, from, skip_count: 0 }
     }
 
     /// Appends records to `records`, which must end at this decoder's position, until it has `count` or the fetch is
@@ -42,69 +47,70 @@ impl<'a> Decode<'a> {
     ///
     /// The error of the next batch, if no records precede it. Otherwise those records are returned first, and resuming
     /// after them returns the error.
-    pub(in crate::log) fn add_to(mut self, records: &mut Records, count: usize) -> Result<Place> {
+    pub(in crate::log) fn add_to(mut self, records: &mut Records, count: usize) -> Result<BatchCursor> {
         let mut is_first = records.is_empty();
         if is_first {
-            records.begin(self.check.fetched, self.at);
+            records.start_at(self.check.fetched, self.cursor);
         }
-        while records.len() < count.saturating_add(self.below) || self.inflater.is_some() {
+        while records.len() < count.saturating_add(self.skip_count) || self.decompressor.is_some() {
             match self.add_next(records) {
                 Ok(true) => is_first = false,
                 Ok(false) => break,
-                Err(unreadable) if is_first => return Err(self.check.error(self.at, unreadable)),
+                Err(failure) if is_first => return Err(self.check.error(self.cursor, failure)),
                 Err(_) => break,
             }
         }
-        if let Some(inflated) = self.inflater.take().and_then(finish) {
-            records.show_inflated(inflated);
+        if let Some(decompressed) = self.decompressor.take().and_then(release_decompressor) {
+            records.set_decompressed(decompressed);
         }
-        records.skip(self.below);
-        Ok(self.at)
+        records.skip(self.skip_count);
+        Ok(self.cursor)
     }
 
     /// Validates the next batch and appends its records. Returns whether decoding can continue.
-    fn add_next(&mut self, records: &mut Records) -> std::result::Result<bool, Unreadable> {
-        let Some((batch, behind)) = self.check.batch_at(&mut self.at)? else { return Ok(false) };
-        let area = match self.check.check(&batch, behind, self.at.slice + 1, false)? {
-            Shown::Nothing => None,
-            Shown::Plain => Some(batch.records_bytes()),
-            Shown::Compressed(_) if records.has_inflated() => return Err(Unreadable::Full),
-            Shown::Compressed(_) if self.at.is_within => return self.add_piece(records, batch),
-            Shown::Compressed(compression) => match inflate(&mut self.inflater, &batch, compression) {
-                Err(Unreadable::Malformed(Malformed::TooLarge { .. })) => return self.add_piece(records, batch),
-                area => Some(area?),
+    fn add_next(&mut self, records: &mut Records) -> std::result::Result<bool, DecodeFailure> {
+        let Some((batch, following)) = self.check.batch_at(&mut self.cursor)? else { return Ok(false) };
+        let record_bytes = match self.check.check(&batch, following, self.cursor.slice + 1, false)? {
+            BatchContent::Skipped => None,
+            BatchContent::Plain => Some(batch.records_bytes()),
+            BatchContent::Compressed(_) if records.has_decompressed() => return Err(DecodeFailure::DecompressionLimit),
+            BatchContent::Compressed(_) if self.cursor.is_partly_read => return self.add_chunk(records, batch),
+            BatchContent::Compressed(compression) => match decompress(&mut self.decompressor, &batch, compression) {
+                Err(DecodeFailure::Malformed(Malformed::TooLarge { .. })) => return self.add_chunk(records, batch),
+                record_bytes => Some(record_bytes?),
             },
         };
         let mut count = 0;
-        if let Some(area) = area {
-            check_records(&batch, area, behind)?;
+        if let Some(record_bytes) = record_bytes {
+            check_records(&batch, record_bytes, following)?;
             count = usize::try_from(batch.record_count()).unwrap_or(0);
             if self.check.is_first() {
-                self.below = RecordIter::new(batch, area).take_while(|record| record.offset() < self.from).count();
+                self.skip_count =
+                    RecordIter::new(batch, record_bytes).take_while(|record| record.offset() < self.from).count();
             }
         }
-        self.at.position += batch.size();
-        self.check.expect(batch.next_offset());
+        self.cursor.position += batch.size();
+        self.check.advance_to(batch.next_offset());
         records.extend(count, batch.next_offset());
         Ok(true)
     }
 
     /// Appends the next chunk of a batch that is too large to decompress at once, and ends this decode. The next decode
     /// decompresses the batch from its start again, and discards the chunks that were already returned.
-    fn add_piece(&mut self, records: &mut Records, batch: Batch<'_>) -> std::result::Result<bool, Unreadable> {
-        let inflater = self.inflater.get_or_insert_with(take_inflater);
+    fn add_chunk(&mut self, records: &mut Records, batch: Batch<'_>) -> std::result::Result<bool, DecodeFailure> {
+        let decompressor = self.decompressor.get_or_insert_with(take_decompressor);
         let mut stream = RecordStream::new(batch)?;
-        let mut count = stream.next(&mut inflater.out)?;
+        let mut count = stream.next(&mut decompressor.out)?;
         while stream.next_offset() <= self.from && !stream.is_at_end() {
-            count = stream.next(&mut inflater.out)?;
+            count = stream.next(&mut decompressor.out)?;
         }
         if self.check.is_first() {
-            let piece = RecordIter::resume(batch, inflater.out.as_slice(), 0, count);
-            self.below = piece.take_while(|record| record.offset() < self.from).count();
-            records.begin_within(count);
+            let chunk = RecordIter::resume(batch, decompressor.out.as_slice(), 0, count);
+            self.skip_count = chunk.take_while(|record| record.offset() < self.from).count();
+            records.start_with_chunk(count);
         }
-        self.at.is_within = !stream.is_at_end();
-        self.at.position += if self.at.is_within { 0 } else { batch.size() };
+        self.cursor.is_partly_read = !stream.is_at_end();
+        self.cursor.position += if self.cursor.is_partly_read { 0 } else { batch.size() };
         records.extend(count, stream.next_offset());
         Ok(false)
     }
@@ -113,24 +119,24 @@ impl<'a> Decode<'a> {
 /// Validates the records of a batch while prefetching the bytes that follow it. Not inlined, so that the loop has all
 /// registers available.
 #[inline(never)]
-fn check_records(batch: &Batch<'_>, area: &[u8], behind: &[u8]) -> std::result::Result<(), Malformed> {
-    let mut ahead = Ahead::new(behind);
-    batch.check_records_and(area, || ahead.bring_near())
+fn check_records(batch: &Batch<'_>, record_bytes: &[u8], following: &[u8]) -> std::result::Result<(), Malformed> {
+    let mut prefetcher = Prefetcher::new(following);
+    batch.check_records_with(record_bytes, || prefetcher.prefetch_next())
 }
 
 /// Decompresses a batch onto the end of the decompression buffer, and returns its record bytes.
-fn inflate<'a>(
-    inflater: &'a mut Option<Inflater>,
+fn decompress<'a>(
+    decompressor: &'a mut Option<Decompressor>,
     batch: &Batch<'_>,
     compression: Compression,
-) -> std::result::Result<&'a [u8], Unreadable> {
-    let inflater = inflater.get_or_insert_with(take_inflater);
-    let before = inflater.out.len();
+) -> std::result::Result<&'a [u8], DecodeFailure> {
+    let decompressor = decompressor.get_or_insert_with(take_decompressor);
+    let before = decompressor.out.len();
     // The first batch is exempt from the per-decode limit, or a reader could never get past it.
-    let left = if before == 0 { AT_ONCE } else { INFLATED_PER_DECODE.saturating_sub(before) };
-    match inflater.inflate(compression, batch.records_bytes(), left) {
-        Err(Malformed::TooLarge { .. }) if before != 0 => return Err(Unreadable::Full),
+    let left = if before == 0 { DECOMPRESS_CHUNK_LEN } else { DECOMPRESSED_BYTES_MAX.saturating_sub(before) };
+    match decompressor.decompress(compression, batch.records_bytes(), left) {
+        Err(Malformed::TooLarge { .. }) if before != 0 => return Err(DecodeFailure::DecompressionLimit),
         result => result?,
     }
-    Ok(inflater.out.as_slice().get(before..).unwrap_or_default())
+    Ok(decompressor.out.as_slice().get(before..).unwrap_or_default())
 }

@@ -1,8 +1,8 @@
 //! [`Records`] that are built in memory instead of being read from a local log.
 
 use super::records::Records;
-use crate::log::fetch::slice::Slice;
-use crate::record::{BatchBuilder, Compression, Malformed, assign};
+use crate::log::fetch::slice::SegmentSlice;
+use crate::record::{BatchBuilder, Compression, Malformed, assign_offsets};
 #[cfg(feature = "kafka")]
 use crate::types::Timestamp;
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
@@ -14,7 +14,7 @@ impl Records {
     /// # Errors
     ///
     /// `TooLarge` for a record of 2 GiB, or for records of 4 GiB together.
-    pub(crate) fn made(
+    pub(crate) fn from_consumed(
         partition: &TopicPartition,
         records: &[ConsumedRecord],
         next_offset: Offset,
@@ -25,11 +25,11 @@ impl Records {
             builder.clear();
             builder.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), headers);
             let batch = builder.finish(Compression::None, None)?;
-            assign(batch, record.offset, NO_EPOCH);
+            assign_offsets(batch, record.offset, NO_EPOCH);
             bytes.extend_from_slice(batch);
         }
-        let slice = Slice::made(bytes).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
-        Ok(Records::of_slice(partition.clone(), slice, records.len(), next_offset))
+        let slice = SegmentSlice::in_memory(bytes).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
+        Ok(Records::from_slice(partition.clone(), slice, records.len(), next_offset))
     }
 }
 
@@ -56,11 +56,11 @@ impl ReceivedRecords {
     }
 
     /// Returns whether a record with this offset can be appended next.
-    pub(crate) fn takes(&self, offset: Offset) -> bool {
+    pub(crate) fn accepts(&self, offset: Offset) -> bool {
         self.next <= offset && offset - self.base <= Offset::from(i32::MAX)
     }
 
-    /// Appends a record whose offset [`takes`](ReceivedRecords::takes) has accepted.
+    /// Appends a record whose offset [`accepts`](ReceivedRecords::accepts) has accepted.
     pub(crate) fn push(
         &mut self,
         offset: Offset,
@@ -81,9 +81,9 @@ impl ReceivedRecords {
     /// `TooLarge` for 2 GiB or more.
     pub(crate) fn finish(mut self) -> Result<Records, Malformed> {
         let batch = self.batch.finish(Compression::None, None)?;
-        assign(batch, self.base, NO_EPOCH);
-        let slice = Slice::made(batch.to_vec()).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
-        Ok(Records::of_slice(self.partition, slice, self.count, self.next))
+        assign_offsets(batch, self.base, NO_EPOCH);
+        let slice = SegmentSlice::in_memory(batch.to_vec()).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
+        Ok(Records::from_slice(self.partition, slice, self.count, self.next))
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
                 record
             })
             .collect();
-        let mut records = Records::made(&partition, &made, 9).unwrap();
+        let mut records = Records::from_consumed(&partition, &made, 9).unwrap();
         let is_same = |records: &Records, made: &[ConsumedRecord]| {
             assert_eq!((records.len(), records.iter().count()), (made.len(), made.len()));
             for (record, made) in records.iter().zip(made) {
@@ -125,6 +125,6 @@ mod tests {
         assert_eq!(records.next_offset(), 9);
         let key = records.iter().nth(1).unwrap().key().unwrap();
         assert_eq!(records.share(key).unwrap(), vec![7; 200]);
-        assert!(Records::made(&partition, &[], 9).unwrap().iter().next().is_none());
+        assert!(Records::from_consumed(&partition, &[], 9).unwrap().iter().next().is_none());
     }
 }

@@ -2,13 +2,13 @@
 
 use std::cell::Cell;
 
-use super::batch_check::{Ahead, BatchCheck, Place, Shown, Unreadable};
-use super::buffer_pool::{finish, take_inflater};
-use super::crc_cache::RightPart;
+use super::batch_check::{BatchCheck, BatchContent, BatchCursor, DecodeFailure, Prefetcher};
+use super::buffer_pool::{release_decompressor, take_decompressor};
+use super::crc_cache::VerifiedChunk;
 use crate::error::{Error, Result};
 use crate::log::fetch::read::Fetched;
-use crate::log::fetch::slice::Slice;
-use crate::record::{AT_ONCE, Batch, Inflater, Malformed, Record, RecordIter, RecordStream};
+use crate::log::fetch::slice::SegmentSlice;
+use crate::record::{Batch, DECOMPRESS_CHUNK_LEN, Decompressor, Malformed, Record, RecordIter, RecordStream};
 use crate::types::Offset;
 
 /// The batches of a fetch, each validated when it is [requested](RecordBatches::next_batch). This is the fastest way to
@@ -44,19 +44,19 @@ use crate::types::Offset;
 pub struct RecordBatches<'a> {
     check: BatchCheck<'a>,
     /// Position of the current batch, or of the next one if there is no current batch.
-    at: Place,
+    cursor: BatchCursor,
     /// Taken from the pool when the first compressed batch is reached.
-    inflater: Option<Inflater>,
+    decompressor: Option<Decompressor>,
     /// The remainder of a batch that is too large to decompress at once.
     stream: Option<RecordStream<'a>>,
     next_offset: Offset,
     /// The size of the current batch and the offset after it. The size is 0 if there is no current batch, and for every
     /// chunk of a streamed batch except the last.
-    lent: (usize, Offset),
+    current: (usize, Offset),
     /// The bytes after the current batch in its slice. Initially the whole first slice.
-    behind: &'a [u8],
+    following: &'a [u8],
     /// The verified chunk of the current batch, if its checksum has not been verified as a whole.
-    part: Option<RightPart>,
+    verified_chunk: Option<VerifiedChunk>,
     /// The defect that iteration has found in the records of the current batch, if any.
     malformed: Cell<Option<Malformed>>,
 }
@@ -71,29 +71,29 @@ pub struct BatchRecords<'a> {
     last: Offset,
     batch: Batch<'a>,
     /// Number of records after the verified chunk.
-    uncompared: usize,
-    ahead: Ahead<'a>,
+    unverified: usize,
+    prefetcher: Prefetcher<'a>,
     malformed: &'a Cell<Option<Malformed>>,
 }
 
 /// The current batch, and the position of the first record to return from it.
-struct Entered<'a> {
+struct CurrentBatch<'a> {
     batch: Batch<'a>,
     is_compressed: bool,
     /// Byte position of the first record to return, within the decompressed records.
     position: usize,
     left: usize,
     /// Number of records after the verified chunk.
-    uncompared: usize,
+    unverified: usize,
     /// Offset of the preceding record, or the batch's base offset minus one.
     previous: Offset,
 }
 
-impl<'a> Entered<'a> {
+impl<'a> CurrentBatch<'a> {
     #[inline(always)]
     fn new(batch: Batch<'a>, is_compressed: bool, count: i32) -> Self {
         let left = usize::try_from(count).unwrap_or(0);
-        Entered { batch, is_compressed, position: 0, left, uncompared: 0, previous: batch.base_offset() - 1 }
+        CurrentBatch { batch, is_compressed, position: 0, left, unverified: 0, previous: batch.base_offset() - 1 }
     }
 }
 
@@ -103,13 +103,13 @@ impl<'a> RecordBatches<'a> {
         let check = BatchCheck::new(fetched, check_crcs);
         RecordBatches {
             check,
-            at: Place::default(),
-            inflater: None,
+            cursor: BatchCursor::default(),
+            decompressor: None,
             stream: None,
             next_offset,
-            lent: (0, next_offset),
-            behind: fetched.parts().get(0).map_or(&[], Slice::bytes),
-            part: None,
+            current: (0, next_offset),
+            following: fetched.parts().get(0).map_or(&[], SegmentSlice::bytes),
+            verified_chunk: None,
             malformed: Cell::new(None),
         }
     }
@@ -124,121 +124,123 @@ impl<'a> RecordBatches<'a> {
     /// again returns the same error.
     #[inline(always)] // so that the returned iterator can stay in registers
     pub fn next_batch(&mut self) -> Result<Option<BatchRecords<'_>>> {
-        let entered = match self.enter_usual() {
-            Some(batch) => Some(Entered::new(batch, false, batch.record_count())),
-            None => self.enter_any()?,
+        let batch_state = match self.advance_fast() {
+            Some(batch) => Some(CurrentBatch::new(batch, false, batch.record_count())),
+            None => self.advance_slow()?,
         };
-        Ok(entered.map(|entered| self.records_of(&entered)))
+        Ok(batch_state.map(|batch_state| self.records_of(&batch_state)))
     }
 
     /// Advances to the next batch if it takes the fast path. `None` leaves the state unchanged, and means only that
-    /// [`enter`](Self::enter) must handle the batch.
+    /// [`open_batch`](Self::open_batch) must handle the batch.
     #[inline(always)]
-    fn enter_usual(&mut self) -> Option<Batch<'a>> {
-        let (size, next_offset) = self.lent;
-        let batch = Batch::first(self.behind).ok()??;
-        if self.stream.is_some() || self.malformed.get().is_some() || !self.check.is_usual(&batch, next_offset) {
+    fn advance_fast(&mut self) -> Option<Batch<'a>> {
+        let (size, next_offset) = self.current;
+        let batch = Batch::first(self.following).ok()??;
+        if self.stream.is_some() || self.malformed.get().is_some() || !self.check.is_fast_path(&batch, next_offset) {
             return None;
         }
-        self.check.expect(next_offset);
-        self.at.position += size;
+        self.check.advance_to(next_offset);
+        self.cursor.position += size;
         self.next_offset = next_offset;
-        self.lent = (batch.size(), batch.next_offset());
-        self.behind = self.behind.get(batch.size()..).unwrap_or_default();
+        self.current = (batch.size(), batch.next_offset());
+        self.following = self.following.get(batch.size()..).unwrap_or_default();
         Some(batch)
     }
 
     /// Advances to the next batch that is not skipped, or to the next chunk of a streamed batch.
     #[inline(never)]
-    fn enter_any(&mut self) -> Result<Option<Entered<'a>>> {
+    fn advance_slow(&mut self) -> Result<Option<CurrentBatch<'a>>> {
         let (batch, is_compressed) = loop {
-            self.leave()?;
-            match self.enter()? {
+            self.finish_batch()?;
+            match self.open_batch()? {
                 None => return Ok(None),
-                Some((_, Shown::Nothing)) => {}
-                Some((batch, shown)) => break (batch, shown != Shown::Plain),
+                Some((_, BatchContent::Skipped)) => {}
+                Some((batch, content)) => break (batch, content != BatchContent::Plain),
             }
         };
-        let count = self.next_piece(&batch)?.unwrap_or(batch.record_count());
-        let mut entered = Entered::new(batch, is_compressed, count);
+        let count = self.next_chunk(&batch)?.unwrap_or(batch.record_count());
+        let mut batch_state = CurrentBatch::new(batch, is_compressed, count);
         if self.check.is_first() {
-            match self.part {
-                Some(RightPart { position, offset, count, behind }) => {
-                    (entered.position, entered.left, entered.uncompared, entered.previous) =
-                        (position, count, behind, offset - 1);
+            match self.verified_chunk {
+                Some(VerifiedChunk { position, offset, count, records_after: following }) => {
+                    (batch_state.position, batch_state.left, batch_state.unverified, batch_state.previous) =
+                        (position, count, following, offset - 1);
                 }
-                None => self.check.note_compared(&batch),
+                None => self.check.record_verified(&batch),
             }
-            let mut records = self.records_of(&entered);
+            let mut records = self.records_of(&batch_state);
             records.skip_below(self.check.fetched.offset());
-            let (position, left, previous) = (records.records.position(), records.records.left(), records.previous);
-            (entered.position, entered.left, entered.previous) = (position, left, previous);
+            let (position, left, previous) =
+                (records.records.position(), records.records.remaining(), records.previous);
+            (batch_state.position, batch_state.left, batch_state.previous) = (position, left, previous);
         }
-        Ok(Some(entered))
+        Ok(Some(batch_state))
     }
 
     #[inline(always)]
-    fn records_of(&self, entered: &Entered<'a>) -> BatchRecords<'_> {
-        let batch = entered.batch;
-        let (area, behind) = match &self.inflater {
-            Some(inflater) if entered.is_compressed => (inflater.out.as_slice(), &[][..]),
-            _ => (batch.records_bytes(), self.behind),
+    fn records_of(&self, batch_state: &CurrentBatch<'a>) -> BatchRecords<'_> {
+        let batch = batch_state.batch;
+        let (record_bytes, following) = match &self.decompressor {
+            Some(decompressor) if batch_state.is_compressed => (decompressor.out.as_slice(), &[][..]),
+            _ => (batch.records_bytes(), self.following),
         };
         BatchRecords {
-            records: RecordIter::resume(batch, area, entered.position, entered.left),
-            previous: entered.previous,
+            records: RecordIter::resume(batch, record_bytes, batch_state.position, batch_state.left),
+            previous: batch_state.previous,
             last: batch.last_offset(),
             batch,
-            uncompared: entered.uncompared,
-            ahead: Ahead::new(behind),
+            unverified: batch_state.unverified,
+            prefetcher: Prefetcher::new(following),
             malformed: &self.malformed,
         }
     }
 
     /// Moves past the current batch, or returns the defect that was found in its records.
-    fn leave(&mut self) -> Result<()> {
+    fn finish_batch(&mut self) -> Result<()> {
         if let Some(malformed) = self.malformed.get() {
             return Err(self.error(malformed.into()));
         }
-        let (size, next_offset) = self.lent;
+        let (size, next_offset) = self.current;
         if 0 < size {
-            self.check.expect(next_offset);
+            self.check.advance_to(next_offset);
         }
-        self.at.position += size;
+        self.cursor.position += size;
         self.next_offset = next_offset;
-        self.lent.0 = 0;
+        self.current.0 = 0;
         Ok(())
     }
 
     /// Validates the next batch and decompresses it if necessary. Its records are validated later, during iteration.
-    fn enter(&mut self) -> Result<Option<(Batch<'a>, Shown)>> {
-        let found = self.check.batch_at(&mut self.at).map_err(|malformed| self.error(malformed.into()))?;
-        let Some((batch, behind)) = found else { return Ok(None) };
-        self.part = self.check.known_part(&batch);
-        let checked = self.check.check(&batch, behind, self.at.slice + 1, self.part.is_some());
-        let shown = checked.map_err(|unreadable| self.error(unreadable))?;
-        if let Shown::Compressed(compression) = shown {
-            let inflater = self.inflater.get_or_insert_with(take_inflater);
-            inflater.out.clear();
+    fn open_batch(&mut self) -> Result<Option<(Batch<'a>, BatchContent)>> {
+        let found = self.check.batch_at(&mut self.cursor).map_err(|malformed| self.error(malformed.into()))?;
+        let Some((batch, following)) = found else { return Ok(None) };
+        self.verified_chunk = self.check.cached_chunk(&batch);
+        let checked = self.check.check(&batch, following, self.cursor.slice + 1, self.verified_chunk.is_some());
+        let content = checked.map_err(|failure| self.error(failure))?;
+        if let BatchContent::Compressed(compression) = content {
+            let decompressor = self.decompressor.get_or_insert_with(take_decompressor);
+            decompressor.out.clear();
             if self.stream.is_none() {
-                let inflated = match inflater.inflate(compression, batch.records_bytes(), AT_ONCE) {
-                    Err(Malformed::TooLarge { .. }) => {
-                        RecordStream::new(batch).map(|stream| self.stream = Some(stream))
-                    }
-                    inflated => inflated,
-                };
-                inflated.map_err(|malformed| self.error(malformed.into()))?;
+                let decompressed =
+                    match decompressor.decompress(compression, batch.records_bytes(), DECOMPRESS_CHUNK_LEN) {
+                        Err(Malformed::TooLarge { .. }) => {
+                            RecordStream::new(batch).map(|stream| self.stream = Some(stream))
+                        }
+                        decompressed => decompressed,
+                    };
+                decompressed.map_err(|malformed| self.error(malformed.into()))?;
             }
         }
-        (self.lent, self.behind) = ((batch.size(), batch.next_offset()), behind);
-        Ok(Some((batch, shown)))
+        (self.current, self.following) = ((batch.size(), batch.next_offset()), following);
+        Ok(Some((batch, content)))
     }
 
     /// Decompresses the next chunk of a streamed batch and returns its record count. Returns `None` if the batch is not
     /// streamed.
-    fn next_piece(&mut self, batch: &Batch<'a>) -> Result<Option<i32>> {
-        let (Some(stream), Some(inflater)) = (&mut self.stream, &mut self.inflater) else { return Ok(None) };
-        let count = stream.next(&mut inflater.out);
+    fn next_chunk(&mut self, batch: &Batch<'a>) -> Result<Option<i32>> {
+        let (Some(stream), Some(decompressor)) = (&mut self.stream, &mut self.decompressor) else { return Ok(None) };
+        let count = stream.next(&mut decompressor.out);
         let (is_last, next_offset) = (stream.is_at_end(), stream.next_offset());
         if is_last || count.is_err() {
             self.stream = None;
@@ -247,7 +249,7 @@ impl<'a> RecordBatches<'a> {
             self.malformed.set(Some(malformed)); // so that later calls fail too
             self.error(malformed.into())
         })?;
-        self.lent = (if is_last { batch.size() } else { 0 }, next_offset);
+        self.current = (if is_last { batch.size() } else { 0 }, next_offset);
         Ok(Some(count as i32)) // at most the batch's record count
     }
 
@@ -259,15 +261,15 @@ impl<'a> RecordBatches<'a> {
     }
 
     #[cold]
-    fn error(&self, unreadable: Unreadable) -> Error {
-        self.check.error(self.at, unreadable)
+    fn error(&self, failure: DecodeFailure) -> Error {
+        self.check.error(self.cursor, failure)
     }
 }
 
 impl Drop for RecordBatches<'_> {
     fn drop(&mut self) {
-        if let Some(inflater) = self.inflater.take() {
-            finish(inflater);
+        if let Some(decompressor) = self.decompressor.take() {
+            release_decompressor(decompressor);
         }
     }
 }
@@ -283,10 +285,12 @@ impl BatchRecords<'_> {
     fn skip_below(&mut self, offset: Offset) {
         let (mut records, mut previous) = (self.records.clone(), self.previous);
         while previous + 1 < offset {
-            let mut behind = records.clone();
-            match behind.next() {
-                Some(record) if previous < record.offset() && record.offset() < offset && record.has_headers() => {
-                    (records, previous) = (behind, record.offset());
+            let mut following = records.clone();
+            match following.next() {
+                Some(record)
+                    if previous < record.offset() && record.offset() < offset && record.has_valid_headers() =>
+                {
+                    (records, previous) = (following, record.offset());
                 }
                 _ => break, // iteration returns this record or reports its defect
             }
@@ -299,7 +303,7 @@ impl BatchRecords<'_> {
 /// the defect and returns no records.
 #[cold]
 #[inline(never)]
-fn behind_part<'a>(
+fn records_after_chunk<'a>(
     batch: Batch<'a>,
     position: usize,
     left: usize,
@@ -318,8 +322,8 @@ fn behind_part<'a>(
 /// ends.
 #[cold]
 #[inline(never)]
-fn note_malformed(batch: Batch<'_>, area: &[u8], malformed: &Cell<Option<Malformed>>) {
-    let checked = batch.check_records(area);
+fn record_malformed(batch: Batch<'_>, record_bytes: &[u8], malformed: &Cell<Option<Malformed>>) {
+    let checked = batch.check_records(record_bytes);
     malformed.set(checked.err().or(Some(Malformed::BadRecord { index: 0 })));
 }
 
@@ -332,19 +336,21 @@ impl<'a> Iterator for BatchRecords<'a> {
         loop {
             match self.records.next() {
                 Some(record)
-                    if self.previous < record.offset() && record.offset() <= self.last && record.has_headers() =>
+                    if self.previous < record.offset()
+                        && record.offset() <= self.last
+                        && record.has_valid_headers() =>
                 {
                     self.previous = record.offset();
-                    self.ahead.bring_near();
+                    self.prefetcher.prefetch_next();
                     return Some(record);
                 }
                 None if self.records.is_at_end() => return None,
-                None if 0 < self.uncompared && self.records.left() == 0 => {
-                    let left = std::mem::take(&mut self.uncompared);
-                    self.records = behind_part(self.batch, self.records.position(), left, self.malformed);
+                None if 0 < self.unverified && self.records.remaining() == 0 => {
+                    let left = std::mem::take(&mut self.unverified);
+                    self.records = records_after_chunk(self.batch, self.records.position(), left, self.malformed);
                 }
                 _ => {
-                    note_malformed(self.batch, self.records.area(), self.malformed);
+                    record_malformed(self.batch, self.records.area(), self.malformed);
                     self.records = RecordIter::empty();
                     return None;
                 }
@@ -353,7 +359,7 @@ impl<'a> Iterator for BatchRecords<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (0, Some(self.records.left() + self.uncompared))
+        (0, Some(self.records.remaining() + self.unverified))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::config::TopicConfig;
-use crate::log::{FetchBudget, LeftBy, Log, LogPlace};
+use crate::log::{FetchBudget, LastShutdown, Log, LogContext};
 use crate::record::{BatchBuilder, Compression, HEADER_LEN, crc32c};
 use crate::sync::Arc;
 use crate::sys::{FileExt, OpenFiles, RealDisk};
@@ -11,7 +11,7 @@ use crate::types::{Durability, TopicPartition};
 
 /// Creates an empty log.
 fn log(dir: &Path) -> Log {
-    let place = LogPlace {
+    let context = LogContext {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk: Arc::new(RealDisk::default()),
@@ -22,12 +22,12 @@ fn log(dir: &Path) -> Log {
         config: TopicConfig::new().durability(Durability::Os),
         gaps_below: 0,
     };
-    Log::open(place, LeftBy::Crash).unwrap().0
+    Log::open(context, LastShutdown::Crash).unwrap().0
 }
 
 /// Sets the byte at `position` in the records of a two-record batch to `value`, and returns the errors of `decode` and
 /// `batches`.
-fn reasons(position: usize, value: u8) -> [String; 2] {
+fn decode_errors(position: usize, value: u8) -> [String; 2] {
     let dir = tempfile::tempdir().unwrap();
     let log = log(dir.path());
     let mut builder = BatchBuilder::new();
@@ -44,22 +44,22 @@ fn reasons(position: usize, value: u8) -> [String; 2] {
     let decoded = fetched.decode(true).unwrap_err();
     let mut batches = fetched.batches(true);
     batches.next_batch().unwrap().unwrap().for_each(drop);
-    let lent = batches.next_batch().unwrap_err();
-    [decoded.to_string(), lent.to_string()]
+    let from_batches = batches.next_batch().unwrap_err();
+    [decoded.to_string(), from_batches.to_string()]
 }
 
 #[test]
 fn invalid_offset_delta_gives_same_error_in_decode_and_batches() {
     // The second record's offset delta, 1, becomes 5.
-    let [decoded, lent] = reasons(8 + 3, 10);
-    assert_eq!(decoded, lent);
+    let [decoded, from_batches] = decode_errors(8 + 3, 10);
+    assert_eq!(decoded, from_batches);
 }
 
 #[test]
 fn invalid_record_length_gives_same_error_in_decode_and_batches() {
     // The second record's length now extends past the batch.
-    let [decoded, lent] = reasons(8, 0x7e);
-    assert_eq!(decoded, lent);
+    let [decoded, from_batches] = decode_errors(8, 0x7e);
+    assert_eq!(decoded, from_batches);
 }
 
 /// The fast path from one batch to the next must not accept anything that `decode` rejects.
@@ -82,26 +82,28 @@ fn decode_and_batches_agree_for_every_corrupted_byte() {
     let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap(); // in place, because it is mapped
     let fetched = log.fetch(0, FetchBudget::new(1 << 20)).unwrap();
     let mut stopped = 0;
-    for at in 0..whole.len() {
-        file.write_all_at(&[whole[at] ^ 1], at as u64).unwrap();
-        let (mut batches, mut lent) = (fetched.batches(true), Vec::new());
+    for index in 0..whole.len() {
+        file.write_all_at(&[whole[index] ^ 1], index as u64).unwrap();
+        let (mut batches, mut from_batches) = (fetched.batches(true), Vec::new());
         let error = loop {
             match batches.next_batch() {
-                Ok(Some(records)) => lent.extend(records.map(|record| record.offset())),
+                Ok(Some(records)) => from_batches.extend(records.map(|record| record.offset())),
                 Ok(None) => break None,
                 Err(error) => break Some(error.to_string()),
             }
         };
         match fetched.decode(true) {
             Ok(records) => {
-                assert!(records.iter().map(|record| record.offset()).eq(lent), "byte {at}");
-                assert_eq!(records.next_offset(), batches.next_offset(), "byte {at}");
-                assert_eq!(records.next_offset() < fetched.next_offset(), error.is_some(), "byte {at}");
+                assert!(records.iter().map(|record| record.offset()).eq(from_batches), "byte {index}");
+                assert_eq!(records.next_offset(), batches.next_offset(), "byte {index}");
+                assert_eq!(records.next_offset() < fetched.next_offset(), error.is_some(), "byte {index}");
             }
-            Err(decoded) => assert_eq!((lent, error.clone()), (Vec::new(), Some(decoded.to_string())), "byte {at}"),
+            Err(decoded) => {
+                assert_eq!((from_batches, error.clone()), (Vec::new(), Some(decoded.to_string())), "byte {index}")
+            }
         }
         stopped += usize::from(error.is_some());
-        file.write_all_at(&whole[at..=at], at as u64).unwrap();
+        file.write_all_at(&whole[index..=index], index as u64).unwrap();
     }
     // Every byte is detected except the leader epoch, 4 bytes per batch, which no checksum covers and decoding ignores.
     assert_eq!(stopped, whole.len() - 4 * 4);
@@ -111,7 +113,7 @@ fn decode_and_batches_agree_for_every_corrupted_byte() {
 fn log_of_a_large_batch(dir: &Path) -> Log {
     let log = log(dir);
     let mut builder = BatchBuilder::new();
-    (0..200_u8).for_each(|at| _ = builder.push(1000, None, Some(&[at; 500]), std::iter::empty()));
+    (0..200_u8).for_each(|index| _ = builder.push(1000, None, Some(&[index; 500]), std::iter::empty()));
     log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap();
     log
 }
@@ -140,8 +142,8 @@ fn cached_chunk_checksums_never_let_corrupt_record_through() {
     let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
     let flip = |record: u64| file.write_all_at(&[99], 61 + record * 508 + 100).unwrap();
     flip(10);
-    let (shown, error) = read(150).unwrap();
-    assert!(!shown.is_empty() && shown.len() < 50 && rest().starts_with(&shown), "{shown:?}");
+    let (returned, error) = read(150).unwrap();
+    assert!(!returned.is_empty() && returned.len() < 50 && rest().starts_with(&returned), "{returned:?}");
     assert!(error.unwrap_err().contains("checksum"));
     flip(150);
     assert!(read(150).unwrap_err().contains("checksum"));

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::batch_check::{Place, outcome};
-use super::buffer_pool::Inflated;
+use super::batch_check::{BatchCursor, outcome};
+use super::buffer_pool::DecompressedBuffer;
 use crate::log::fetch::read::Fetched;
-use crate::log::fetch::slice::{Pieces, Slice};
-use crate::log::producer::aborted_txns::{Outcome, Transactions};
+use crate::log::fetch::slice::{InlineList, SegmentSlice};
+use crate::log::producer::aborted_txns::{TransactionOutcome, UncommittedTransactions};
 use crate::record::{Batch, Compression, Record, RecordIter};
 use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition};
@@ -21,25 +21,25 @@ use crate::types::{Offset, TopicPartition};
 pub struct Records {
     partition: TopicPartition,
     /// The fetched batches. The `count` records from `start` on have been validated.
-    slices: Pieces<Slice>,
+    slices: InlineList<SegmentSlice>,
     /// The decompressed records of all returned compressed batches, concatenated.
-    inflated: Option<Arc<Inflated>>,
+    decompressed: Option<Arc<DecompressedBuffer>>,
     /// The uncommitted transactions, whose batches are skipped.
-    transactions: Option<Arc<Transactions>>,
+    transactions: Option<Arc<UncommittedTransactions>>,
     /// Position of the first record.
-    start: Cursor,
+    start: RecordCursor,
     count: usize,
     next_offset: Offset,
 }
 
 /// The position of a record within [`Records`].
 #[derive(Clone, Copy, Debug, Default)]
-struct Cursor {
+struct RecordCursor {
     slice: usize,
     /// Byte position of the batch within its slice.
     batch: usize,
     /// Byte position of the batch's records within the decompression buffer.
-    inflated: usize,
+    decompressed: usize,
     /// The byte position of the record within the batch's decompressed records, and the number of records from it on.
     /// `None` at the start of a batch.
     record: Option<(usize, usize)>,
@@ -48,12 +48,17 @@ struct Cursor {
 impl Records {
     /// Creates an empty set of records.
     pub(crate) fn empty(partition: TopicPartition, next_offset: Offset) -> Self {
-        let (slices, start) = (Pieces::new(), Cursor::default());
-        Records { partition, slices, inflated: None, transactions: None, start, count: 0, next_offset }
+        let (slices, start) = (InlineList::new(), RecordCursor::default());
+        Records { partition, slices, decompressed: None, transactions: None, start, count: 0, next_offset }
     }
 
     /// Wraps the `count` records of `slice`, whose batches are uncompressed and have been validated.
-    pub(in crate::log) fn of_slice(partition: TopicPartition, slice: Slice, count: usize, next_offset: Offset) -> Self {
+    pub(in crate::log) fn from_slice(
+        partition: TopicPartition,
+        slice: SegmentSlice,
+        count: usize,
+        next_offset: Offset,
+    ) -> Self {
         let mut records = Records::empty(partition, next_offset);
         records.slices.push(slice);
         records.count = count;
@@ -61,10 +66,10 @@ impl Records {
     }
 
     /// Points these records, which must be empty, at the batch of `fetched` at `cursor`. Does not add any record yet.
-    pub(in crate::log) fn begin(&mut self, fetched: &Fetched, at: Place) {
-        self.slices = fetched.parts().iter().skip(at.slice).cloned().collect();
-        (self.inflated, self.transactions) = (None, fetched.transactions.clone());
-        self.start = Cursor { batch: at.position, ..Cursor::default() };
+    pub(in crate::log) fn start_at(&mut self, fetched: &Fetched, cursor: BatchCursor) {
+        self.slices = fetched.parts().iter().skip(cursor.slice).cloned().collect();
+        (self.decompressed, self.transactions) = (None, fetched.transactions.clone());
+        self.start = RecordCursor { batch: cursor.position, ..RecordCursor::default() };
     }
 
     /// Adds the next batch, which contributes `count` records. `next_offset` is the offset after it.
@@ -74,25 +79,25 @@ impl Records {
     }
 
     /// Marks the first batch as streamed: only a chunk of `count` records from it has been decompressed.
-    pub(in crate::log) fn begin_within(&mut self, count: usize) {
+    pub(in crate::log) fn start_with_chunk(&mut self, count: usize) {
         self.start.record = Some((0, count));
     }
 
     /// Attaches the buffer that holds the decompressed records.
-    pub(in crate::log) fn show_inflated(&mut self, inflated: Arc<Inflated>) {
-        self.inflated = Some(inflated);
+    pub(in crate::log) fn set_decompressed(&mut self, decompressed: Arc<DecompressedBuffer>) {
+        self.decompressed = Some(decompressed);
     }
 
     /// Returns whether a decompression buffer is attached.
-    pub(in crate::log) fn has_inflated(&self) -> bool {
-        self.inflated.is_some()
+    pub(in crate::log) fn has_decompressed(&self) -> bool {
+        self.decompressed.is_some()
     }
 
     /// Drops the first `count` records.
     pub(in crate::log) fn skip(&mut self, count: usize) {
         if 0 < count {
             let mut iter = self.iter();
-            iter.pass_over(count);
+            iter.skip_records(count);
             (self.start, self.count) = (iter.cursor(), iter.len());
         }
     }
@@ -121,7 +126,13 @@ impl Records {
     /// everything.
     #[inline]
     pub fn iter(&self) -> RecordsIter<'_> {
-        RecordsIter { records: RecordIter::empty(), behind: self.count, of: self, at: self.start, entered: None }
+        RecordsIter {
+            records: RecordIter::empty(),
+            later_records: self.count,
+            source: self,
+            position: self.start,
+            current_batch: None,
+        }
     }
 
     /// Returns `part` as [`Bytes`] that stay valid independently of these records, without copying. `part` must be all
@@ -136,10 +147,10 @@ impl Records {
             let end = at.checked_add(part.len()).filter(|end| *end <= whole.len())?;
             Some(at..end)
         };
-        if let Some(inflated) = &self.inflated
-            && let Some(range) = within(inflated.bytes())
+        if let Some(decompressed) = &self.decompressed
+            && let Some(range) = within(decompressed.bytes())
         {
-            return Some(inflated.share().slice(range));
+            return Some(decompressed.share().slice(range));
         }
         self.slices.iter().find_map(|slice| Some(slice.share().slice(within(slice.bytes())?)))
     }
@@ -151,31 +162,31 @@ impl Records {
             return std::mem::replace(self, rest);
         }
         let mut iter = self.iter();
-        let last = iter.pass_over(count);
+        let last = iter.skip_records(count);
         let (next_offset, cursor) = (last.map_or(self.next_offset, |offset| offset + 1), iter.cursor());
         let first = Records {
             partition: self.partition.clone(),
             slices: self.slices.iter().take(cursor.slice + 1).cloned().collect(),
-            inflated: self.inflated.clone(),
+            decompressed: self.decompressed.clone(),
             transactions: self.transactions.clone(),
             start: self.start,
             count,
             next_offset,
         };
-        self.start = Cursor { slice: 0, ..cursor };
+        self.start = RecordCursor { slice: 0, ..cursor };
         self.slices = self.slices.iter().skip(cursor.slice).cloned().collect();
         self.count -= count;
         first
     }
 
     /// Returns the same records with a different `next_offset`.
-    pub(crate) fn ending_at(self, next_offset: Offset) -> Records {
+    pub(crate) fn with_next_offset(self, next_offset: Offset) -> Records {
         Records { next_offset, ..self }
     }
 
     /// Returns whether the records of a decoded `batch` are returned rather than skipped.
-    fn shows(&self, batch: &Batch<'_>) -> bool {
-        !batch.is_control() && outcome(self.transactions.as_deref(), batch) == Outcome::Committed
+    fn includes(&self, batch: &Batch<'_>) -> bool {
+        !batch.is_control() && outcome(self.transactions.as_deref(), batch) == TransactionOutcome::Committed
     }
 }
 
@@ -195,17 +206,17 @@ pub struct RecordsIter<'a> {
     /// The remaining records of the current batch.
     records: RecordIter<'a>,
     /// Number of records in later batches.
-    behind: usize,
-    of: &'a Records,
+    later_records: usize,
+    source: &'a Records,
     /// Position of the current batch, or of the next one if there is none.
-    at: Cursor,
+    position: RecordCursor,
     /// The current batch, if any.
-    entered: Option<Entered>,
+    current_batch: Option<CurrentBatchInfo>,
 }
 
 /// The properties of the current batch that are needed to advance past it.
 #[derive(Clone, Copy, Debug)]
-struct Entered {
+struct CurrentBatchInfo {
     size: usize,
     compressed: bool,
 }
@@ -215,33 +226,36 @@ impl RecordsIter<'_> {
     ///
     /// Takes and returns the iterator by value, so that no reference to it exists and it can stay in registers.
     #[inline(never)]
-    fn at_next_batch(mut self) -> Option<Self> {
-        if let Some(entered) = self.entered.take() {
-            self.at.batch += entered.size;
-            self.at.inflated += if entered.compressed { self.records.position() } else { 0 };
+    fn advance_to_next_batch(mut self) -> Option<Self> {
+        if let Some(current_batch) = self.current_batch.take() {
+            self.position.batch += current_batch.size;
+            self.position.decompressed += if current_batch.compressed { self.records.position() } else { 0 };
             self.records = RecordIter::empty();
         }
-        while 0 < self.behind {
-            let bytes = self.of.slices.get(self.at.slice)?.bytes();
-            let Some(batch) = bytes.get(self.at.batch..).and_then(|rest| Batch::first(rest).ok().flatten()) else {
-                self.at = Cursor { slice: self.at.slice + 1, batch: 0, ..self.at };
+        while 0 < self.later_records {
+            let bytes = self.source.slices.get(self.position.slice)?.bytes();
+            let Some(batch) = bytes.get(self.position.batch..).and_then(|rest| Batch::first(rest).ok().flatten())
+            else {
+                self.position = RecordCursor { slice: self.position.slice + 1, batch: 0, ..self.position };
                 continue;
             };
-            if !self.of.shows(&batch) {
-                self.at.batch += batch.size();
+            if !self.source.includes(&batch) {
+                self.position.batch += batch.size();
                 continue;
             }
             let compressed = batch.compression() != Ok(Compression::None);
-            let area = match &self.of.inflated {
-                Some(inflated) if compressed => inflated.bytes().get(self.at.inflated..).unwrap_or_default(),
+            let record_bytes = match &self.source.decompressed {
+                Some(decompressed) if compressed => {
+                    decompressed.bytes().get(self.position.decompressed..).unwrap_or_default()
+                }
                 _ => batch.records_bytes(),
             };
             let whole = (0, usize::try_from(batch.record_count()).unwrap_or(0));
-            let (position, left) = self.at.record.take().unwrap_or(whole);
-            let left = left.min(self.behind);
-            self.behind -= left;
-            self.records = RecordIter::resume(batch, area, position, left);
-            self.entered = Some(Entered { size: batch.size(), compressed });
+            let (position, left) = self.position.record.take().unwrap_or(whole);
+            let left = left.min(self.later_records);
+            self.later_records -= left;
+            self.records = RecordIter::resume(batch, record_bytes, position, left);
+            self.current_batch = Some(CurrentBatchInfo { size: batch.size(), compressed });
             return Some(self);
         }
         None
@@ -249,20 +263,20 @@ impl RecordsIter<'_> {
 
     /// Skips `count` records, and returns the offset of the last of them. Uncompressed batches that are skipped
     /// entirely are not parsed.
-    fn pass_over(&mut self, mut count: usize) -> Option<Offset> {
-        while self.records.left() < count {
-            count -= self.records.left();
-            if self.entered.is_some_and(|entered| entered.compressed) {
-                self.records.nth(self.records.left()); // finds where the next batch's bytes start
+    fn skip_records(&mut self, mut count: usize) -> Option<Offset> {
+        while self.records.remaining() < count {
+            count -= self.records.remaining();
+            if self.current_batch.is_some_and(|current_batch| current_batch.compressed) {
+                self.records.nth(self.records.remaining()); // finds where the next batch's bytes start
             }
-            *self = self.clone().at_next_batch()?;
+            *self = self.clone().advance_to_next_batch()?;
         }
         self.records.nth(count.checked_sub(1)?).map(|record| record.offset())
     }
 
-    fn cursor(&self) -> Cursor {
-        let record = self.entered.map(|_| (self.records.position(), self.records.left()));
-        Cursor { record: record.or(self.at.record), ..self.at }
+    fn cursor(&self) -> RecordCursor {
+        let record = self.current_batch.map(|_| (self.records.position(), self.records.remaining()));
+        RecordCursor { record: record.or(self.position.record), ..self.position }
     }
 }
 
@@ -275,12 +289,12 @@ impl<'a> Iterator for RecordsIter<'a> {
             if let Some(record) = self.records.next() {
                 return Some(record);
             }
-            *self = self.clone().at_next_batch()?;
+            *self = self.clone().advance_to_next_batch()?;
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let left = self.records.left() + self.behind;
+        let left = self.records.remaining() + self.later_records;
         (left, Some(left))
     }
 }

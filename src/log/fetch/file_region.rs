@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::read::Fetched;
-use super::slice::{Slice, SliceOf};
+use super::slice::{SegmentSlice, SliceSource};
 use crate::segment::SegmentFile;
 use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
@@ -13,15 +13,15 @@ use crate::types::FilePos;
 
 /// A range of whole batches in a segment file.
 #[derive(Debug)]
-pub(crate) struct InFile(Slice);
+pub(crate) struct FileRegion(SegmentSlice);
 
-impl InFile {
+impl FileRegion {
     /// Opens the segment file, and returns it with the byte range of the batches. Returns `None` if the batches are not
     /// mapped, or if retention or compaction has deleted or replaced the file.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "other systems send from the memory map"))]
     pub(crate) fn open(&self) -> Option<(Arc<dyn DiskFile>, Range<FilePos>)> {
-        let SliceOf::Mapped(segment) = &self.0.segment else { return None };
-        let file = segment.place().disk.open(&segment.place().path(SegmentFile::Log), OpenMode::Read).ok()?;
+        let SliceSource::Mapped(segment) = &self.0.segment else { return None };
+        let file = segment.context().disk.open(&segment.context().path(SegmentFile::Log), OpenMode::Read).ok()?;
         segment.is_map_of(&*file).then(|| (file, self.0.range.clone()))
     }
 }
@@ -30,13 +30,13 @@ impl Fetched {
     /// Samples the fetched bytes every `step` bytes, and returns whether all samples are in the page cache.
     pub(crate) fn are_samples_cached(&self, step: usize) -> bool {
         self.parts().iter().all(|slice| match &slice.segment {
-            SliceOf::Mapped(segment) => segment.are_samples_cached(slice.range.clone(), step),
-            SliceOf::Copied(_) | SliceOf::Made(_) => true,
+            SliceSource::Mapped(segment) => segment.are_samples_cached(slice.range.clone(), step),
+            SliceSource::CopiedRange(_) | SliceSource::InMemory(_) => true,
         })
     }
 
     /// Like [`slices`](Fetched::slices), but pairs each slice with its file region.
-    pub(crate) fn slices_in_files(&self) -> impl Iterator<Item = (Bytes, InFile)> {
-        self.parts().iter().map(|slice| (slice.share(), InFile(slice.clone())))
+    pub(crate) fn slices_in_files(&self) -> impl Iterator<Item = (Bytes, FileRegion)> {
+        self.parts().iter().map(|slice| (slice.share(), FileRegion(slice.clone())))
     }
 }

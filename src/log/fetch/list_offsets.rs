@@ -3,11 +3,11 @@
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
-use super::read::Unreadable;
+use super::read::SegmentReadError;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
-use crate::record::{Batch, BatchHeader, Inflater, Malformed};
-use crate::segment::{DamageAt, End, ReadFailure, Segment, SegmentReader, bad_offsets, follows};
+use crate::record::{Batch, BatchHeader, Decompressor, Malformed};
+use crate::segment::{DamageAt, ReadFailure, Segment, SegmentEnd, SegmentReader, bad_offsets, follows};
 use crate::sync::Arc;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
@@ -45,10 +45,10 @@ pub struct TimestampOffset {
 impl Log {
     /// Looks up one ListOffsets target. Returns `None` if there is no such offset.
     pub(crate) fn list_offset(&self, spec: OffsetSpec) -> Result<Option<TimestampOffset>> {
-        let place = |offset| Ok(Some(TimestampOffset { timestamp: NO_TIMESTAMP, offset }));
+        let without_timestamp = |offset| Ok(Some(TimestampOffset { timestamp: NO_TIMESTAMP, offset }));
         match spec {
-            OffsetSpec::Earliest | OffsetSpec::EarliestLocal => place(self.log_start()),
-            OffsetSpec::Latest => place(self.high_watermark()),
+            OffsetSpec::Earliest | OffsetSpec::EarliestLocal => without_timestamp(self.log_start()),
+            OffsetSpec::Latest => without_timestamp(self.high_watermark()),
             OffsetSpec::MaxTimestamp => self.max_timestamp(),
             OffsetSpec::LatestTiered | OffsetSpec::EarliestPendingUpload => Ok(None),
             OffsetSpec::Timestamp(timestamp) => self.offset_for_timestamp(timestamp),
@@ -65,12 +65,13 @@ impl Log {
         let (end_base, end) = view.high_watermark();
         let log_start = self.log_start();
         for segment in view.segments_from(log_start).iter().take_while(|segment| segment.base() <= end_base) {
-            let largest = segment.largest_timestamp().map_err(|error| self.unread(segment, Unreadable::Io(error)))?;
+            let largest =
+                segment.largest_timestamp().map_err(|error| self.lookup_error(segment, SegmentReadError::Io(error)))?;
             if largest.is_none_or(|(largest, _)| largest < timestamp) {
                 continue;
             }
             let end = if segment.base() == end_base { end } else { segment.visible() };
-            let found = self.find_in(segment, timestamp, log_start, end)?;
+            let found = self.find_timestamp_in_segment(segment, timestamp, log_start, end)?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -88,13 +89,14 @@ impl Log {
         let mut newest: Option<TimestampOffset> = None;
         for segment in view.segments_from(log_start) {
             let end = segment.written();
-            let largest = segment.largest_timestamp().map_err(|error| self.unread(segment, Unreadable::Io(error)))?;
+            let largest =
+                segment.largest_timestamp().map_err(|error| self.lookup_error(segment, SegmentReadError::Io(error)))?;
             let known = newest.map_or(Timestamp::MIN, |newest| newest.timestamp);
             let Some((largest, _)) = largest.filter(|(largest, _)| known < *largest) else { continue };
             // The record with that timestamp may be below the log start offset or beyond `end`. The other records are
             // scanned then.
-            let found = match self.find_in(segment, largest, log_start, end)? {
-                None => self.largest_in(segment, log_start, end)?,
+            let found = match self.find_timestamp_in_segment(segment, largest, log_start, end)? {
+                None => self.largest_timestamp_in_segment(segment, log_start, end)?,
                 found => found,
             };
             newest = newest.into_iter().chain(found).reduce(|a, b| if a.timestamp < b.timestamp { b } else { a });
@@ -105,41 +107,46 @@ impl Log {
     }
 
     /// Returns the segment's first record from `log_start` on whose timestamp is at least `timestamp`.
-    fn find_in(
+    fn find_timestamp_in_segment(
         &self,
         segment: &Arc<Segment>,
         timestamp: Timestamp,
         log_start: Offset,
-        end: End,
+        end: SegmentEnd,
     ) -> Result<Option<TimestampOffset>> {
-        self.walk(
+        self.search_segment(
             segment,
             |reader| reader.before_timestamp(timestamp, log_start, end),
             end,
             |batch| timestamp <= batch.max_timestamp() && log_start <= batch.last_offset(),
-            |batch, inflated| {
+            |batch, decompressor| {
                 batch.verify_crc()?;
-                batch.for_each_record(inflated, |record| {
+                batch.for_each_record(decompressor, |record| {
                     let found = TimestampOffset { timestamp: record.timestamp(), offset: record.offset() };
-                    let is_it = log_start <= found.offset && timestamp <= found.timestamp;
-                    if is_it { ControlFlow::Break(found) } else { ControlFlow::Continue(()) }
+                    let is_match = log_start <= found.offset && timestamp <= found.timestamp;
+                    if is_match { ControlFlow::Break(found) } else { ControlFlow::Continue(()) }
                 })
             },
         )
     }
 
     /// Scans a whole segment for the first record with the largest timestamp from `log_start` on.
-    fn largest_in(&self, segment: &Arc<Segment>, log_start: Offset, end: End) -> Result<Option<TimestampOffset>> {
+    fn largest_timestamp_in_segment(
+        &self,
+        segment: &Arc<Segment>,
+        log_start: Offset,
+        end: SegmentEnd,
+    ) -> Result<Option<TimestampOffset>> {
         let newest: Cell<Option<TimestampOffset>> = Cell::new(None);
         let known = || newest.get().map_or(-1, |newest| newest.timestamp);
-        self.walk(
+        self.search_segment(
             segment,
             |_| Ok(0),
             end,
             |batch| known() < batch.max_timestamp() && log_start <= batch.last_offset(),
-            |batch, inflated| {
+            |batch, decompressor| {
                 batch.verify_crc()?;
-                batch.for_each_record(inflated, |record| {
+                batch.for_each_record(decompressor, |record| {
                     let found = TimestampOffset { timestamp: record.timestamp(), offset: record.offset() };
                     if log_start <= found.offset && known() < found.timestamp {
                         newest.set(Some(found));
@@ -152,54 +159,55 @@ impl Log {
     }
 
     /// Calls `visit` with each data batch of a segment whose header passes `filter`, until it returns a value.
-    fn walk<T>(
+    fn search_segment<T>(
         &self,
         segment: &Arc<Segment>,
         begin: impl FnOnce(&SegmentReader) -> std::result::Result<FilePos, ReadFailure>,
-        end: End,
-        wanted: impl Fn(&BatchHeader) -> bool,
-        mut look: impl FnMut(&Batch<'_>, &mut Inflater) -> std::result::Result<Option<T>, Malformed>,
+        end: SegmentEnd,
+        filter: impl Fn(&BatchHeader) -> bool,
+        mut visit: impl FnMut(&Batch<'_>, &mut Decompressor) -> std::result::Result<Option<T>, Malformed>,
     ) -> Result<Option<T>> {
-        let failed = |offset, failure: ReadFailure| self.unread(segment, Unreadable::of(failure, offset));
+        let failed =
+            |offset, failure: ReadFailure| self.lookup_error(segment, SegmentReadError::from_failure(failure, offset));
         let corrupt = |offset, damage: DamageAt| failed(offset, damage.into());
         let reader = segment.reader().map_err(|error| failed(segment.base(), error.into()))?;
-        let mut inflated = Inflater::default();
-        let mut at = begin(&reader).map_err(|failure| failed(segment.base(), failure))?;
+        let mut decompressor = Decompressor::default();
+        let mut position = begin(&reader).map_err(|failure| failed(segment.base(), failure))?;
         let mut headers = reader.headers(end);
         // The next expected offset. It is unknown if the scan starts mid-segment, where the index lookup has checked
         // the first batch.
-        let (mut next, mut is_known) = (segment.base(), at == 0);
-        while let Some(header) = headers.at(at).map_err(|failure| failed(next, failure))? {
+        let (mut next, mut is_known) = (segment.base(), position == 0);
+        while let Some(header) = headers.at(position).map_err(|failure| failed(next, failure))? {
             if is_known && !follows(header, next, self.gaps_below()) {
-                return Err(corrupt(next, DamageAt { file_pos: at, malformed: bad_offsets(header) }));
+                return Err(corrupt(next, DamageAt { file_pos: position, malformed: bad_offsets(header) }));
             }
             next = header.base_offset();
-            if !header.is_control() && wanted(header) {
-                let bytes = reader.batch_bytes(at, header).map_err(|error| failed(next, error.into()))?;
+            if !header.is_control() && filter(header) {
+                let bytes = reader.batch_bytes(position, header).map_err(|error| failed(next, error.into()))?;
                 let batch = Batch::first(&bytes);
-                let batch = batch.map_err(|malformed| corrupt(next, DamageAt { file_pos: at, malformed }))?;
+                let batch = batch.map_err(|malformed| corrupt(next, DamageAt { file_pos: position, malformed }))?;
                 let Some(batch) = batch else {
-                    return Err(corrupt(next, DamageAt { file_pos: at, malformed: Malformed::SizeBeyondEnd }));
+                    return Err(corrupt(next, DamageAt { file_pos: position, malformed: Malformed::SizeBeyondEnd }));
                 };
-                let found = look(&batch, &mut inflated).map_err(|malformed| match malformed {
+                let found = visit(&batch, &mut decompressor).map_err(|malformed| match malformed {
                     Malformed::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec })
                         .in_partition(self.partition())
                         .at_file(&segment.path())
-                        .at_file_pos(u64::from(at)),
-                    malformed => corrupt(next, DamageAt { file_pos: at, malformed }),
+                        .at_file_pos(u64::from(position)),
+                    malformed => corrupt(next, DamageAt { file_pos: position, malformed }),
                 })?;
                 if found.is_some() {
                     return Ok(found);
                 }
             }
             (next, is_known) = (header.next_offset(), true);
-            at += header.size() as FilePos;
+            position += header.size() as FilePos;
         }
         Ok(None)
     }
 
     #[cold]
-    fn unread(&self, segment: &Segment, unreadable: Unreadable) -> Error {
-        self.unreadable(segment, 0, unreadable)
+    fn lookup_error(&self, segment: &Segment, failure: SegmentReadError) -> Error {
+        self.read_error(segment, 0, failure)
     }
 }

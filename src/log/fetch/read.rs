@@ -5,17 +5,17 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::slice::{Pieces, Slice, SliceOf};
+use super::slice::{InlineList, SegmentSlice, SliceSource};
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::decode::batch_check::Place;
-use crate::log::decode::decoder::Decode;
+use crate::log::decode::batch_check::BatchCursor;
+use crate::log::decode::decoder::FetchDecoder;
 use crate::log::decode::records::Records;
 use crate::log::log::Log;
-use crate::log::producer::aborted_txns::Transactions;
-use crate::log::view::View;
+use crate::log::producer::aborted_txns::UncommittedTransactions;
+use crate::log::view::SegmentList;
 use crate::record::{Batch, Batches, HEADER_LEN};
-use crate::segment::{End, ReadFailure, Segment, SegmentReader};
+use crate::segment::{ReadFailure, Segment, SegmentEnd, SegmentReader};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, TopicPartition};
 
@@ -27,7 +27,7 @@ use crate::types::{FilePos, Offset, TopicPartition};
 #[derive(Clone, Debug)]
 pub struct Fetched {
     partition: TopicPartition,
-    slices: Pieces<Slice>,
+    slices: InlineList<SegmentSlice>,
     offset: Offset,
     next_offset: Offset,
     high_watermark: Offset,
@@ -35,13 +35,13 @@ pub struct Fetched {
     log_start: Offset,
     gaps_below: Offset,
     /// The reason why the fetch returned no more batches.
-    stop: Stop,
+    stop: FetchStop,
     /// Base offset of the batch or segment after the slices, if the fetch has seen it.
-    behind: Option<Offset>,
-    /// The byte position of the high watermark, or of the fetch offset if that is later. See [`View::position`].
+    following_offset: Option<Offset>,
+    /// The byte position of the high watermark, or of the fetch offset if that is later. See [`SegmentList::position`].
     position: i64,
     /// The uncommitted transactions to skip at `read_committed`, if there may be any.
-    pub(in crate::log) transactions: Option<Arc<Transactions>>,
+    pub(in crate::log) transactions: Option<Arc<UncommittedTransactions>>,
 }
 
 /// The size limits of a fetch.
@@ -65,7 +65,7 @@ impl FetchBudget {
 
 /// The reason why a fetch returned no more batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum FetchStop {
     /// The fetch reached the high watermark.
     End,
     /// The fetch reached the last stable offset, which an open transaction holds back.
@@ -86,12 +86,12 @@ impl Fetched {
     /// in offset order. The first batch may start below the requested offset. Control batches and aborted batches are
     /// included at every isolation level.
     pub fn slices(&self) -> impl Iterator<Item = Bytes> + '_ {
-        self.slices.iter().map(Slice::share)
+        self.slices.iter().map(SegmentSlice::share)
     }
 
     /// Returns the total size of the slices in bytes.
     pub fn len(&self) -> usize {
-        self.slices.iter().map(Slice::len).sum()
+        self.slices.iter().map(SegmentSlice::len).sum()
     }
 
     /// Returns whether the fetch found no batch.
@@ -100,7 +100,7 @@ impl Fetched {
     }
 
     /// Returns the reason why the fetch returned no more batches.
-    pub(crate) fn stop(&self) -> Stop {
+    pub(crate) fn stop(&self) -> FetchStop {
         self.stop
     }
 
@@ -152,7 +152,7 @@ impl Fetched {
     pub fn decode(&self, check_crcs: bool) -> Result<Records> {
         let next_offset = if self.is_empty() { self.next_offset } else { self.offset };
         let mut records = Records::empty(self.partition.clone(), next_offset);
-        Decode::new(self, check_crcs, Place::default(), next_offset).add_to(&mut records, usize::MAX)?;
+        FetchDecoder::new(self, check_crcs, BatchCursor::default(), next_offset).add_to(&mut records, usize::MAX)?;
         Ok(records)
     }
 
@@ -164,37 +164,37 @@ impl Fetched {
     }
 
     /// Returns the segment of the last slice and the file position at which the slice ends, if the segment is mapped.
-    pub(in crate::log) fn last_place(&self) -> Option<(&SegmentReader, FilePos)> {
+    pub(in crate::log) fn last_mapped_position(&self) -> Option<(&SegmentReader, FilePos)> {
         match self.slices.last() {
-            Some(Slice { segment: SliceOf::Mapped(segment), range }) => Some((segment, range.end)),
+            Some(SegmentSlice { segment: SliceSource::Mapped(segment), range }) => Some((segment, range.end)),
             _ => None,
         }
     }
 
     /// Sets the stop reason to `Transaction` if the fetch has reached a last stable offset below the high watermark.
-    pub(in crate::log) fn held_back(self) -> Self {
+    pub(in crate::log) fn mark_if_held_back(self) -> Self {
         let is_held = self.last_stable <= self.next_offset && self.last_stable < self.high_watermark;
-        if is_held { self.stopped_by(Stop::Transaction) } else { self }
+        if is_held { self.stopped_by(FetchStop::Transaction) } else { self }
     }
 
     /// Replaces the batches with those of `front`, which is the prefix of this fetch below the last stable offset.
-    pub(in crate::log) fn cut_to(self, front: Fetched) -> Self {
-        let Fetched { slices, next_offset, behind, .. } = front;
-        Fetched { slices, next_offset, behind, stop: Stop::Transaction, ..self }
+    pub(in crate::log) fn truncate_to(self, front: Fetched) -> Self {
+        let Fetched { slices, next_offset, following_offset, .. } = front;
+        Fetched { slices, next_offset, following_offset, stop: FetchStop::Transaction, ..self }
     }
 
-    fn stopped_by(mut self, stop: Stop) -> Self {
+    fn stopped_by(mut self, stop: FetchStop) -> Self {
         self.stop = stop;
         self
     }
 
-    pub(in crate::log) fn parts(&self) -> &Pieces<Slice> {
+    pub(in crate::log) fn parts(&self) -> &InlineList<SegmentSlice> {
         &self.slices
     }
 
     /// Returns the base offset of the batch or segment after the slices, if it is known.
-    pub(in crate::log) fn behind(&self) -> Option<Offset> {
-        self.behind
+    pub(in crate::log) fn following_offset(&self) -> Option<Offset> {
+        self.following_offset
     }
 
     /// Returns the offset below which the log may have offset gaps.
@@ -218,18 +218,18 @@ impl Log {
     ///
     /// `OffsetOutOfRange` outside `log_start..=log_end`, and `CorruptRecord` for an invalid batch header.
     pub(crate) fn fetch(&self, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
-        self.fetch_by(|view| self.fetch_in(view, offset, budget).map(Some))
+        self.fetch_with_retry(|view| self.fetch_in(view, offset, budget).map(Some))
     }
 
     /// Calls `fetch` with the current segment list, and retries if that list turns out to be outdated.
-    fn fetch_by(&self, fetch: impl Fn(&View) -> Result<Option<Fetched>>) -> Result<Fetched> {
+    fn fetch_with_retry(&self, fetch: impl Fn(&SegmentList) -> Result<Option<Fetched>>) -> Result<Fetched> {
         self.refresh()?;
         loop {
             let view = self.view.load();
             match fetch(&view) {
                 // The owning process may have deleted a segment after the directory was listed and before the segment
                 // was opened.
-                Err(error) if error.is_storage() && self.following.is_some() => {
+                Err(error) if error.is_storage() && self.follower_state.is_some() => {
                     self.refresh()?;
                     if self.is_current(&view) {
                         return Err(error);
@@ -237,49 +237,49 @@ impl Log {
                 }
                 Err(error) if error.is_storage() && !self.is_current(&view) => {}
                 Err(error) => return Err(error),
-                Ok(Some(fetched)) => return self.check_followed().map(|()| fetched),
+                Ok(Some(fetched)) => return self.check_directory_identity().map(|()| fetched),
                 Ok(None) => {}
             }
         }
     }
 
     /// Returns whether no segment has been added, removed or replaced since `view` was loaded.
-    fn is_current(&self, view: &Arc<View>) -> bool {
+    fn is_current(&self, view: &Arc<SegmentList>) -> bool {
         Arc::ptr_eq(&self.view.load(), view)
     }
 
-    fn fetch_in(&self, view: &View, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
+    fn fetch_in(&self, view: &SegmentList, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
         let (end_base, end) = view.high_watermark();
         let end_offset = end.offset;
         let log_start = self.log_start();
         // The segment list is older than the log start offset, so it may lack segments that were rolled and deleted in
         // between.
-        let log_end = self.at_least_damaged(view.log_end()).max(log_start);
+        let log_end = self.extend_past_damage(view.log_end()).max(log_start);
         if offset < log_start || log_end < offset {
-            let high_watermark = self.at_least_damaged(end_offset).max(log_start);
+            let high_watermark = self.extend_past_damage(end_offset).max(log_start);
             let kind = ErrorKind::OffsetOutOfRange { requested: offset, log_start, high_watermark, log_end };
             return Err(Error::new(kind).in_partition(self.partition()));
         }
         if let Some(damaged) = self.view.damaged().iter().find(|damaged| (damaged.from..damaged.to).contains(&offset)) {
             return Err(damaged.error.clone());
         }
-        let high_watermark = self.at_least_damaged(end.offset).max(log_start);
+        let high_watermark = self.extend_past_damage(end.offset).max(log_start);
         let mut fetched = Fetched {
             partition: self.partition().clone(),
-            slices: Pieces::new(),
+            slices: InlineList::new(),
             offset,
             next_offset: offset,
             high_watermark,
             last_stable: high_watermark,
             log_start,
             gaps_below: self.gaps_below(),
-            stop: Stop::End,
-            behind: None,
+            stop: FetchStop::End,
+            following_offset: None,
             position: view.position(end_base, end.file_pos),
             transactions: None,
         };
         if self.open_transactions.has_any() {
-            fetched.last_stable = self.open_transactions.stable_below(high_watermark).max(log_start);
+            fetched.last_stable = self.open_transactions.last_stable_offset(high_watermark).max(log_start);
         }
         if end_offset < offset {
             fetched.position = self.position_of(view, offset).unwrap_or(fetched.position);
@@ -292,34 +292,35 @@ impl Log {
         while let Some(segment) = segments.next().filter(|segment| segment.base() <= end_base) {
             let end = if segment.base() == end_base { end } else { segment.visible() };
             let at_least_one = budget.at_least_one && fetched.slices.is_empty();
-            let taken = self.take(segment, &mut fetched, &mut left, at_least_one, end);
-            if matches!(taken, Ok(Stop::End)) {
-                fetched.behind = segments.peek().map(|next| next.base());
+            let taken = self.read_from_segment(segment, &mut fetched, &mut left, at_least_one, end);
+            if matches!(taken, Ok(FetchStop::End)) {
+                fetched.following_offset = segments.peek().map(|next| next.base());
             }
             let whole = match taken {
-                Ok(Stop::End) if fetched.next_offset < end_offset => match segments.peek().map(|next| next.base()) {
+                Ok(FetchStop::End) if fetched.next_offset < end_offset => match segments.peek().map(|next| next.base())
+                {
                     Some(next) => match self.damage_between(fetched.next_offset, next) {
                         Some(error) if fetched.slices.is_empty() => return Err(error.clone()),
-                        Some(_) => return Ok(fetched.stopped_by(Stop::Damage)),
+                        Some(_) => return Ok(fetched.stopped_by(FetchStop::Damage)),
                         None if !budget.crosses_segments && !fetched.slices.is_empty() => {
-                            return Ok(fetched.stopped_by(Stop::Budget));
+                            return Ok(fetched.stopped_by(FetchStop::Budget));
                         }
                         None => self.check_gap(segment, next),
                     },
                     None => Ok(()),
                 },
                 Ok(stop) => return Ok(fetched.stopped_by(stop)),
-                Err(unreadable) => Err(unreadable),
+                Err(read_error) => Err(read_error),
             };
-            if let Err(unreadable) = whole {
+            if let Err(read_error) = whole {
                 // Return the batches read so far. The next fetch starts at the damage and reports it.
                 if fetched.slices.is_empty() {
-                    return Err(self.unreadable(segment, fetched.offset, unreadable));
+                    return Err(self.read_error(segment, fetched.offset, read_error));
                 }
-                if let Unreadable::Corrupt(from, ..) = unreadable {
+                if let SegmentReadError::Corrupt(from, ..) = read_error {
                     fetched.next_offset = fetched.next_offset.min(from);
                 }
-                return Ok(fetched.stopped_by(Stop::Damage));
+                return Ok(fetched.stopped_by(FetchStop::Damage));
             }
         }
         if fetched.slices.is_empty() {
@@ -341,12 +342,12 @@ impl Log {
 
     /// Checks that the batches of `segment` reach the base offset of the next segment, unless compaction may have left
     /// a gap there.
-    fn check_gap(&self, segment: &Arc<Segment>, next_base: Offset) -> std::result::Result<(), Unreadable> {
+    fn check_gap(&self, segment: &Arc<Segment>, next_base: Offset) -> std::result::Result<(), SegmentReadError> {
         if next_base <= self.gaps_below() {
             return Ok(());
         }
-        let corrupt = |from, file_pos, reason| Err(Unreadable::Corrupt(from, file_pos, reason));
-        match segment.reader().map_err(Unreadable::Io)?.last_batch(segment.visible()) {
+        let corrupt = |from, file_pos, reason| Err(SegmentReadError::Corrupt(from, file_pos, reason));
+        match segment.reader().map_err(SegmentReadError::Io)?.last_batch(segment.visible()) {
             Ok(Some((_, batch))) if batch.next_offset() == next_base => Ok(()),
             Ok(Some((file_pos, batch))) => {
                 let from = batch.next_offset();
@@ -357,46 +358,52 @@ impl Log {
                 )
             }
             Ok(None) => corrupt(segment.base(), 0, "the segment is empty, but it is not the last one".to_owned()),
-            Err(failure) => Err(Unreadable::of(failure, next_base)),
+            Err(failure) => Err(SegmentReadError::from_failure(failure, next_base)),
         }
     }
 
     /// Adds the batches of one segment that fit into `left` bytes, and returns the stop reason. `End` means that the
     /// fetch may continue in the next segment.
-    fn take(
+    fn read_from_segment(
         &self,
         segment: &Arc<Segment>,
         fetched: &mut Fetched,
         left: &mut usize,
         at_least_one: bool,
-        end: End,
-    ) -> std::result::Result<Stop, Unreadable> {
-        let reader = segment.reader().map_err(Unreadable::Io)?;
+        end: SegmentEnd,
+    ) -> std::result::Result<FetchStop, SegmentReadError> {
+        let reader = segment.reader().map_err(SegmentReadError::Io)?;
         let offset = fetched.next_offset;
-        let found = reader.find_vouched(offset, end).map_err(|failure| Unreadable::of(failure, offset))?;
-        let Some((from, first, is_vouched)) = found else {
-            return Ok(Stop::End); // compaction has removed the rest of this segment
+        let found = reader
+            .find_with_index_check(offset, end)
+            .map_err(|failure| SegmentReadError::from_failure(failure, offset))?;
+        let Some((from, first, is_confirmed_by_index)) = found else {
+            return Ok(FetchStop::End); // compaction has removed the rest of this segment
         };
         if first.size() > *left && !at_least_one {
-            return Ok(Stop::Budget);
+            return Ok(FetchStop::Budget);
         }
         let limit = (*left).max(first.size());
-        let to = reader.boundary(from, &first, limit, end).map_err(Unreadable::Io)?;
-        fetched.behind = None;
+        let to = reader.boundary(from, &first, limit, end).map_err(SegmentReadError::Io)?;
+        fetched.following_offset = None;
         let taken = (to.file_pos - from) as usize;
-        let stop = if to.file_pos < end.file_pos && is_vouched && taken == first.size() && limit - taken < HEADER_LEN {
-            Stop::Budget // no further batch can fit, so the next header is not read
+        let stop = if to.file_pos < end.file_pos
+            && is_confirmed_by_index
+            && taken == first.size()
+            && limit - taken < HEADER_LEN
+        {
+            FetchStop::Budget // no further batch can fit, so the next header is not read
         } else {
             match reader.headers(end).at(to.file_pos) {
-                Ok(None) => Stop::End,
+                Ok(None) => FetchStop::End,
                 Ok(Some(next)) => {
-                    fetched.behind = Some(next.base_offset());
-                    Stop::Budget
+                    fetched.following_offset = Some(next.base_offset());
+                    FetchStop::Budget
                 }
-                Err(_) => Stop::Damage,
+                Err(_) => FetchStop::Damage,
             }
         };
-        let slice = Slice::of(reader, from..to.file_pos).map_err(Unreadable::Io)?;
+        let slice = SegmentSlice::new(reader, from..to.file_pos).map_err(SegmentReadError::Io)?;
         *left = left.saturating_sub(taken);
         fetched.slices.push(slice);
         fetched.next_offset = to.offset;
@@ -404,12 +411,17 @@ impl Log {
     }
 
     #[cold]
-    pub(in crate::log) fn unreadable(&self, segment: &Segment, asked_for: Offset, unreadable: Unreadable) -> Error {
-        let error = match unreadable {
-            Unreadable::Io(_) if self.place.open_files.is_closed() => Error::new(ErrorKind::Closed),
-            Unreadable::Io(error) => Error::io("read the segment", &segment.path(), error),
-            Unreadable::Corrupt(offset, file_pos, reason) => {
-                Error::new(ErrorKind::CorruptRecord { offset: offset.max(asked_for), reason })
+    pub(in crate::log) fn read_error(
+        &self,
+        segment: &Segment,
+        requested: Offset,
+        read_error: SegmentReadError,
+    ) -> Error {
+        let error = match read_error {
+            SegmentReadError::Io(_) if self.context.open_files.is_closed() => Error::new(ErrorKind::Closed),
+            SegmentReadError::Io(error) => Error::io("read the segment", &segment.path(), error),
+            SegmentReadError::Corrupt(offset, file_pos, reason) => {
+                Error::new(ErrorKind::CorruptRecord { offset: offset.max(requested), reason })
                     .at_file(&segment.path())
                     .at_file_pos(u64::from(file_pos))
             }
@@ -450,7 +462,7 @@ impl Log {
     pub(crate) fn fetch_isolated(&self, level: IsolationLevel, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
         match level {
             IsolationLevel::ReadUncommitted => self.fetch(offset, budget),
-            IsolationLevel::ReadCommitted => self.fetch_by(|view| self.fetch_stable(view, offset, budget)),
+            IsolationLevel::ReadCommitted => self.fetch_with_retry(|view| self.fetch_stable(view, offset, budget)),
         }
     }
 
@@ -458,66 +470,72 @@ impl Log {
     /// log once.
     pub(crate) fn fetch_committed_so_far(&self, offset: Offset, bytes_max: usize) -> Result<Fetched> {
         let budget = FetchBudget { bytes_max, at_least_one: true, crosses_segments: true };
-        self.fetch_by(|view| self.isolate(self.fetch_in(view, offset, budget)?, view))
+        self.fetch_with_retry(|view| self.apply_read_committed(self.fetch_in(view, offset, budget)?, view))
     }
 
     /// Returns the last stable offset. If another process writes the log, this scans it for open transactions.
     pub(crate) fn last_stable_offset(&self) -> Result<Offset> {
-        let mut stable = self.open_transactions.stable_below(self.high_watermark());
-        if self.is_followed() {
-            stable = stable.min(self.transactions.first_open(self)?.unwrap_or(stable));
+        let mut stable = self.open_transactions.last_stable_offset(self.high_watermark());
+        if self.is_externally_written() {
+            stable = stable.min(self.aborted_transactions.first_open(self)?.unwrap_or(stable));
         }
         Ok(stable.max(self.log_start()))
     }
 
     #[inline(never)]
-    fn fetch_stable(&self, view: &View, offset: Offset, budget: FetchBudget) -> Result<Option<Fetched>> {
-        let only = |bytes_max| self.fetch_in(view, offset, FetchBudget { bytes_max, at_least_one: false, ..budget });
+    fn fetch_stable(&self, view: &SegmentList, offset: Offset, budget: FetchBudget) -> Result<Option<Fetched>> {
+        let fetch_bytes =
+            |bytes_max| self.fetch_in(view, offset, FetchBudget { bytes_max, at_least_one: false, ..budget });
         if self.open_transactions.has_any() {
             // A reader that waits at an open transaction retries after every append, so check that case without reading
             // any batch.
-            let nothing = only(0)?;
-            if nothing.last_stable <= offset {
-                return Ok(Some(nothing.held_back()));
+            let empty = fetch_bytes(0)?;
+            if empty.last_stable <= offset {
+                return Ok(Some(empty.mark_if_held_back()));
             }
         }
-        let Some(fetched) = self.isolate(self.fetch_in(view, offset, budget)?, view)? else { return Ok(None) };
+        let Some(fetched) = self.apply_read_committed(self.fetch_in(view, offset, budget)?, view)? else {
+            return Ok(None);
+        };
         if fetched.is_empty() || fetched.next_offset() <= fetched.last_stable {
-            return Ok(Some(fetched.held_back()));
+            return Ok(Some(fetched.mark_if_held_back()));
         }
         let batches = fetched.parts().iter().flat_map(|slice| Batches::new(slice.bytes()));
         let stable =
             batches.map_while(|batch| batch.ok().filter(|(_, batch)| batch.last_offset() < fetched.last_stable));
-        let front = only(stable.map(|(_, batch)| batch.size()).sum())?;
-        Ok(Some(fetched.cut_to(front)))
+        let front = fetch_bytes(stable.map(|(_, batch)| batch.size()).sum())?;
+        Ok(Some(fetched.truncate_to(front)))
     }
 
     /// Attaches the uncommitted transactions to `fetched` if it may need them. Returns `None` if `view` is outdated,
     /// because the transaction list does not cover deleted segments.
-    pub(in crate::log) fn isolate(&self, fetched: Fetched, view: &View) -> Result<Option<Fetched>> {
-        let is_plain = !self.is_followed() && self.open_transactions.has_had_none_from(fetched.offset());
-        if is_plain || !(self.transactions.is_made() || fetched.has_transaction()) {
+    pub(in crate::log) fn apply_read_committed(&self, fetched: Fetched, view: &SegmentList) -> Result<Option<Fetched>> {
+        let is_plain =
+            !self.is_externally_written() && self.open_transactions.is_non_transactional_from(fetched.offset());
+        if is_plain || !(self.aborted_transactions.is_scan_started() || fetched.has_transaction()) {
             return Ok(Some(fetched));
         }
-        self.transactions.annotate(self, fetched, view)
+        self.aborted_transactions.annotate(self, fetched, view)
     }
 }
 
 /// The reason why a segment cannot be read.
-pub(in crate::log) enum Unreadable {
+pub(in crate::log) enum SegmentReadError {
     /// The file cannot be opened or read.
     Io(io::Error),
     /// The first unreadable offset, its file position, and a description of the defect.
     Corrupt(Offset, FilePos, String),
 }
 
-impl Unreadable {
+impl SegmentReadError {
     /// Converts a failure to read the records from `offset` on.
     #[cold]
-    pub(in crate::log) fn of(failure: ReadFailure, offset: Offset) -> Self {
+    pub(in crate::log) fn from_failure(failure: ReadFailure, offset: Offset) -> Self {
         match failure {
-            ReadFailure::Io(error) => Unreadable::Io(error),
-            ReadFailure::Damage(damage) => Unreadable::Corrupt(offset, damage.file_pos, damage.malformed.to_string()),
+            ReadFailure::Io(error) => SegmentReadError::Io(error),
+            ReadFailure::Damage(damage) => {
+                SegmentReadError::Corrupt(offset, damage.file_pos, damage.malformed.to_string())
+            }
         }
     }
 }

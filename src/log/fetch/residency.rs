@@ -1,9 +1,9 @@
 //! Checking whether a fetch would be served from the page cache, and loading its data into the cache.
 
-use super::read::Unreadable;
+use super::read::SegmentReadError;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
-use crate::segment::{End, Segment};
+use crate::segment::{Segment, SegmentEnd};
 use crate::sync::Arc;
 use crate::types::Offset;
 
@@ -16,7 +16,7 @@ impl Log {
             match cached {
                 None => return Ok(false),
                 Some(0) => return Ok(true),
-                Some(behind) => left = behind,
+                Some(remaining) => left = remaining,
             }
         }
         Ok(true)
@@ -27,7 +27,7 @@ impl Log {
         let mut left = bytes;
         for (segment, end) in self.visible_from(offset)? {
             let warmed = segment.reader().and_then(|reader| reader.warm_up(offset, left, end));
-            left = warmed.map_err(|error| self.unreadable(&segment, offset, Unreadable::Io(error)))?;
+            left = warmed.map_err(|error| self.read_error(&segment, offset, SegmentReadError::Io(error)))?;
             if left == 0 {
                 break;
             }
@@ -36,14 +36,14 @@ impl Log {
     }
 
     /// Returns the segments from `offset` on, each with the end of its visible data.
-    fn visible_from(&self, offset: Offset) -> Result<Vec<(Arc<Segment>, End)>> {
+    fn visible_from(&self, offset: Offset) -> Result<Vec<(Arc<Segment>, SegmentEnd)>> {
         self.refresh()?;
         let view = self.view.load();
         let log_start = self.log_start();
-        let log_end = self.at_least_damaged(view.log_end()).max(log_start);
+        let log_end = self.extend_past_damage(view.log_end()).max(log_start);
         let (end_base, end) = view.high_watermark();
         if offset < log_start || log_end < offset {
-            let high_watermark = self.at_least_damaged(end.offset).max(log_start);
+            let high_watermark = self.extend_past_damage(end.offset).max(log_start);
             let kind = ErrorKind::OffsetOutOfRange { requested: offset, log_start, high_watermark, log_end };
             return Err(Error::new(kind).in_partition(self.partition()));
         }

@@ -6,75 +6,79 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use crate::segment::{SegmentFile, SegmentPlace, SegmentReader};
+use crate::segment::{SegmentContext, SegmentFile, SegmentReader};
 use crate::sync::Arc;
 use crate::types::FilePos;
 
 /// A byte range of whole batches in one segment.
 #[derive(Clone, Debug)]
-pub(in crate::log) struct Slice {
-    pub(in crate::log) segment: SliceOf,
+pub(in crate::log) struct SegmentSlice {
+    pub(in crate::log) segment: SliceSource,
     pub(in crate::log) range: Range<FilePos>,
 }
 
-/// The memory that backs a [`Slice`].
+/// The memory that backs a [`SegmentSlice`].
 #[derive(Clone, Debug)]
-pub(in crate::log) enum SliceOf {
+pub(in crate::log) enum SliceSource {
     /// A memory-mapped segment.
     Mapped(Arc<SegmentReader>),
     /// Bytes copied from an unmapped segment, which need not stay open.
-    Copied(Arc<Copied>),
+    CopiedRange(Arc<CopiedRange>),
     /// Batches that were built in memory and belong to no log.
-    Made(Arc<Vec<u8>>),
+    InMemory(Arc<Vec<u8>>),
 }
 
 /// Bytes that were copied from a segment file.
 #[derive(Debug)]
-pub(in crate::log) struct Copied {
-    place: Arc<SegmentPlace>,
+pub(in crate::log) struct CopiedRange {
+    context: Arc<SegmentContext>,
     /// File position of the first copied byte.
     from: FilePos,
     bytes: Vec<u8>,
 }
 
-impl SliceOf {
+impl SliceSource {
     /// Returns the path of the segment file, for error messages.
     #[cold]
     pub(in crate::log) fn path(&self) -> PathBuf {
         match self {
-            SliceOf::Mapped(segment) => segment.place().path(SegmentFile::Log),
-            SliceOf::Copied(copied) => copied.place.path(SegmentFile::Log),
-            SliceOf::Made(_) => PathBuf::new(),
+            SliceSource::Mapped(segment) => segment.context().path(SegmentFile::Log),
+            SliceSource::CopiedRange(copied) => copied.context.path(SegmentFile::Log),
+            SliceSource::InMemory(_) => PathBuf::new(),
         }
     }
 }
 
-impl Slice {
+impl SegmentSlice {
     /// Creates a slice of `range`, which must consist of whole batches. Copies the bytes only if the segment is not
     /// mapped.
-    pub(in crate::log) fn of(segment: Arc<SegmentReader>, range: Range<FilePos>) -> io::Result<Self> {
+    pub(in crate::log) fn new(segment: Arc<SegmentReader>, range: Range<FilePos>) -> io::Result<Self> {
         let segment = match segment.is_mapped() {
-            true => SliceOf::Mapped(segment),
+            true => SliceSource::Mapped(segment),
             false => {
                 let bytes = segment.bytes(range.clone())?.into_owned();
-                SliceOf::Copied(Arc::new(Copied { place: Arc::clone(segment.place()), from: range.start, bytes }))
+                SliceSource::CopiedRange(Arc::new(CopiedRange {
+                    context: Arc::clone(segment.context()),
+                    from: range.start,
+                    bytes,
+                }))
             }
         };
-        Ok(Slice { segment, range })
+        Ok(SegmentSlice { segment, range })
     }
 
     /// Creates a slice of batches that belong to no log. Returns `None` if they are too large for a slice.
-    pub(in crate::log) fn made(bytes: Vec<u8>) -> Option<Self> {
+    pub(in crate::log) fn in_memory(bytes: Vec<u8>) -> Option<Self> {
         let range = 0..FilePos::try_from(bytes.len()).ok()?;
-        Some(Slice { segment: SliceOf::Made(Arc::new(bytes)), range })
+        Some(SegmentSlice { segment: SliceSource::InMemory(Arc::new(bytes)), range })
     }
 
     pub(in crate::log) fn bytes(&self) -> &[u8] {
         let range = self.range.clone();
         let bytes = match &self.segment {
-            SliceOf::Mapped(segment) => segment.mapped(range),
-            SliceOf::Made(bytes) => bytes.get(range.start as usize..range.end as usize),
-            SliceOf::Copied(copied) => {
+            SliceSource::Mapped(segment) => segment.mapped(range),
+            SliceSource::InMemory(bytes) => bytes.get(range.start as usize..range.end as usize),
+            SliceSource::CopiedRange(copied) => {
                 let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(copied.from) as usize);
                 copied.bytes.get(start..end)
             }
@@ -92,7 +96,7 @@ impl Slice {
     }
 }
 
-impl AsRef<[u8]> for Slice {
+impl AsRef<[u8]> for SegmentSlice {
     fn as_ref(&self) -> &[u8] {
         self.bytes()
     }
@@ -100,20 +104,20 @@ impl AsRef<[u8]> for Slice {
 
 /// A list that stores up to two items without allocating, which suffices for a fetch that crosses one segment boundary.
 #[derive(Clone, Debug)]
-pub(in crate::log) struct Pieces<T> {
+pub(in crate::log) struct InlineList<T> {
     first: [Option<T>; 2],
     more: Vec<T>,
 }
 
-impl<T> Pieces<T> {
+impl<T> InlineList<T> {
     pub(in crate::log) const fn new() -> Self {
-        Pieces { first: [None, None], more: Vec::new() }
+        InlineList { first: [None, None], more: Vec::new() }
     }
 
-    pub(in crate::log) fn push(&mut self, piece: T) {
-        match self.first.iter_mut().find(|place| place.is_none()) {
-            Some(place) => *place = Some(piece),
-            None => self.more.push(piece),
+    pub(in crate::log) fn push(&mut self, item: T) {
+        match self.first.iter_mut().find(|slot| slot.is_none()) {
+            Some(slot) => *slot = Some(item),
+            None => self.more.push(item),
         }
     }
 
@@ -127,7 +131,7 @@ impl<T> Pieces<T> {
 
     pub(in crate::log) fn get(&self, index: usize) -> Option<&T> {
         match self.first.get(index) {
-            Some(place) => place.as_ref(),
+            Some(slot) => slot.as_ref(),
             None => self.more.get(index - self.first.len()),
         }
     }
@@ -137,11 +141,11 @@ impl<T> Pieces<T> {
     }
 }
 
-impl<T> FromIterator<T> for Pieces<T> {
-    fn from_iter<I: IntoIterator<Item = T>>(pieces: I) -> Self {
-        let mut collected = Pieces::new();
-        for piece in pieces {
-            collected.push(piece);
+impl<T> FromIterator<T> for InlineList<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        let mut collected = InlineList::new();
+        for item in items {
+            collected.push(item);
         }
         collected
     }
@@ -153,14 +157,14 @@ mod tests {
 
     #[test]
     fn inline_list_keeps_insertion_order() {
-        let mut pieces = Pieces::new();
-        assert!(pieces.is_empty());
+        let mut items = InlineList::new();
+        assert!(items.is_empty());
         for count in 1..6 {
-            pieces.push(count);
-            assert!(pieces.iter().copied().eq(1..=count));
-            assert!((0..=count).map_while(|index| pieces.get(index).copied()).eq(1..=count));
-            assert!(pieces.iter().skip(1).copied().collect::<Pieces<_>>().iter().copied().eq(2..=count));
-            assert!(!pieces.is_empty());
+            items.push(count);
+            assert!(items.iter().copied().eq(1..=count));
+            assert!((0..=count).map_while(|index| items.get(index).copied()).eq(1..=count));
+            assert!(items.iter().skip(1).copied().collect::<InlineList<_>>().iter().copied().eq(2..=count));
+            assert!(!items.is_empty());
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The high watermark as a byte position, for fetches that wait until enough bytes are available.
 
 use crate::log::log::Log;
-use crate::log::view::View;
+use crate::log::view::SegmentList;
 use crate::types::Offset;
 
 /// The end of the records that readers can see.
@@ -9,7 +9,7 @@ use crate::types::Offset;
 pub(crate) struct VisibleEnd {
     /// The high watermark.
     pub(crate) offset: Offset,
-    /// The high watermark as a byte position. See [`View::position`].
+    /// The high watermark as a byte position. See [`SegmentList::position`].
     pub(crate) position: i64,
 }
 
@@ -18,7 +18,7 @@ impl Log {
     pub(crate) fn visible_end(&self) -> VisibleEnd {
         let view = self.view.load();
         let (base, end) = view.high_watermark();
-        VisibleEnd { offset: self.at_least_damaged(end.offset), position: view.position(base, end.file_pos) }
+        VisibleEnd { offset: self.extend_past_damage(end.offset), position: view.position(base, end.file_pos) }
     }
 
     /// Returns the byte position of the batch that contains `offset`, which lies between the high watermark and the log
@@ -27,7 +27,7 @@ impl Log {
     ///
     /// Returns the position of the log end if there is no such batch yet. Returns `None` if a segment cannot be read,
     /// which only makes a waiting reader wake early.
-    pub(in crate::log) fn position_of(&self, view: &View, offset: Offset) -> Option<i64> {
+    pub(in crate::log) fn position_of(&self, view: &SegmentList, offset: Offset) -> Option<i64> {
         for segment in view.segments_from(offset) {
             if let Some((file_pos, _)) = segment.reader().ok()?.find(offset, segment.written()).ok()? {
                 return Some(view.position(segment.base(), file_pos));
@@ -38,7 +38,7 @@ impl Log {
     }
 
     /// Returns whether another process writes this log, so that appends cannot wake readers here.
-    pub(crate) fn is_followed(&self) -> bool {
-        self.following.is_some()
+    pub(crate) fn is_externally_written(&self) -> bool {
+        self.follower_state.is_some()
     }
 }

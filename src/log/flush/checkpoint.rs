@@ -42,10 +42,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::checkpoint_owner::{Owner, contradicts_segments, first_base};
+use super::checkpoint_owner::{CheckpointOwner, contradicts_segments, first_base};
 use crate::log::recovery::report::DamagedFile;
-use crate::segment::End;
-use crate::sys::{Disk, OpenMode, SyncPoint, damage_of, write_atomically, write_copy};
+use crate::segment::SegmentEnd;
+use crate::sys::{Disk, OpenMode, SyncPoint, describe_damage, write_atomically, write_copy};
 use crate::types::{FilePos, Offset};
 
 /// Name of the checkpoint file in a partition's directory.
@@ -80,35 +80,37 @@ pub(crate) struct Checkpoint {
 impl Checkpoint {
     /// Returns the position of the recovery point in the active segment. It is known only if the whole log was durable
     /// when the checkpoint was written.
-    pub(in crate::log) fn anchor(&self) -> Option<End> {
-        let end = End { offset: self.log_end, file_pos: self.active_size };
+    pub(in crate::log) fn recovery_position(&self) -> Option<SegmentEnd> {
+        let end = SegmentEnd { offset: self.log_end, file_pos: self.active_size };
         (self.recovery_point == self.log_end && (0..=end.offset).contains(&self.active_base)).then_some(end)
     }
 
     /// Returns the index in `bases` of the first segment that may have changed since the checkpoint, which is the one
     /// that was active then. It can precede the segment of the recovery point, and then have a preallocated tail but no
     /// new batches.
-    pub(crate) fn first_unfinished(&self, bases: impl Iterator<Item = Offset>) -> usize {
+    pub(crate) fn first_unsealed_index(&self, bases: impl Iterator<Item = Offset>) -> usize {
         let active_base = self.active_base.min(self.recovery_point);
         bases.take_while(|base| *base <= active_base).count().saturating_sub(1)
     }
 
     /// Writes the checkpoint file and then its second copy. The checkpoint is durable on return.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        Stored { checkpoint: *self, owner: Owner::of(disk, dir)? }.store(disk, dir)
+        StoredCheckpoint { checkpoint: *self, owner: CheckpointOwner::of_directory(disk, dir)? }.store(disk, dir)
     }
 
     /// Rewrites a valid checkpoint with `topic_id`, before `partition.metadata` gets that id.
     pub(crate) fn reassign(disk: &dyn Disk, dir: &Path, topic_id: &str) -> io::Result<()> {
         match read(disk, dir, CHECKPOINT_FILE)? {
-            FileState::Valid(stored) => Stored { owner: Owner::new(topic_id, dir), ..stored }.store(disk, dir),
+            CheckpointFileState::Valid(stored) => {
+                StoredCheckpoint { owner: CheckpointOwner::new(topic_id, dir), ..stored }.store(disk, dir)
+            }
             _ => Ok(()),
         }
     }
 
     /// Updates the second copy from a valid primary file. Returns a report if the copy was damaged.
-    pub(in crate::log) fn renew_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
-        parse_file(disk, &path(dir)).ok().flatten().flatten()?.renew_copy(disk, dir)
+    pub(in crate::log) fn update_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
+        parse_file(disk, &path(dir)).ok().flatten().flatten()?.update_copy(disk, dir)
     }
 
     /// Like [`store`](Checkpoint::store), but overwrites the old file, which needs no new disk block. Deleting records
@@ -118,10 +120,13 @@ impl Checkpoint {
         let file = disk.open(&path(dir), OpenMode::Write)?;
         let len = file.len()?;
         // Choose the format of the existing file, so that its length does not change.
-        let formats =
-            [(Owner::of(disk, dir)?, Format::Current), (None, Format::Current), (None, Format::BeforeCompaction)];
+        let formats = [
+            (CheckpointOwner::of_directory(disk, dir)?, CheckpointFormat::Current),
+            (None, CheckpointFormat::Current),
+            (None, CheckpointFormat::BeforeCompaction),
+        ];
         let mut texts = formats.into_iter().map(|(owner, format)| {
-            let stored = Stored { checkpoint: *self, owner };
+            let stored = StoredCheckpoint { checkpoint: *self, owner };
             (stored.to_text(format), stored)
         });
         let (text, stored) = texts.find(|(text, _)| text.len() as u64 == len).ok_or(io::ErrorKind::StorageFull)?;
@@ -131,7 +136,7 @@ impl Checkpoint {
         disk.sync_dir(dir, SyncPoint::CheckpointName)?; // both files may have just been created or renamed
         file.write_at(text.as_bytes(), 0)?;
         file.sync(SyncPoint::CheckpointInPlace)?;
-        stored.renew_copy(disk, dir);
+        stored.update_copy(disk, dir);
         Ok(())
     }
 
@@ -139,7 +144,7 @@ impl Checkpoint {
     /// another partition. Returns `None` if neither is usable. The second value describes the problem, if any; a log
     /// that never had a checkpoint has none.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
-        Self::choose(read(disk, dir, CHECKPOINT_FILE)?, disk, dir)
+        Self::choose_primary_or_copy(read(disk, dir, CHECKPOINT_FILE)?, disk, dir)
     }
 
     /// Like [`load`](Checkpoint::load), but also returns whether the file was written by a release that did not record
@@ -149,49 +154,53 @@ impl Checkpoint {
         dir: &Path,
     ) -> io::Result<(Option<Self>, Option<&'static str>, bool)> {
         let first = read(disk, dir, CHECKPOINT_FILE)?;
-        let is_legacy =
-            matches!(first, FileState::Valid(Stored { owner: None, .. })) && Owner::of(disk, dir)?.is_some();
-        Self::choose(first, disk, dir).map(|(checkpoint, damage)| (checkpoint, damage, is_legacy))
+        let is_legacy = matches!(first, CheckpointFileState::Valid(StoredCheckpoint { owner: None, .. }))
+            && CheckpointOwner::of_directory(disk, dir)?.is_some();
+        Self::choose_primary_or_copy(first, disk, dir).map(|(checkpoint, damage)| (checkpoint, damage, is_legacy))
     }
 
-    fn choose(first: FileState, disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
-        if let FileState::Valid(Stored { checkpoint, owner: Some(_) }) = first {
+    fn choose_primary_or_copy(
+        first: CheckpointFileState,
+        disk: &dyn Disk,
+        dir: &Path,
+    ) -> io::Result<(Option<Self>, Option<&'static str>)> {
+        if let CheckpointFileState::Valid(StoredCheckpoint { checkpoint, owner: Some(_) }) = first {
             return Ok((Some(checkpoint), None));
         }
         let mut second = match read(disk, dir, CHECKPOINT_COPY)? {
-            FileState::Valid(copy) => Some(copy.checkpoint.without_places()),
+            CheckpointFileState::Valid(copy) => Some(copy.checkpoint.without_file_positions()),
             _ => None,
         };
-        let what = match (first, &mut second) {
-            (FileState::Valid(first), Some(copy)) if first.is_disputed_by(copy, disk, dir)? => {
+        let problem = match (first, &mut second) {
+            (CheckpointFileState::Valid(first), Some(copy)) if first.is_disputed_by(copy, disk, dir)? => {
                 "it names no partition and disagrees with its second copy: the log start offset was taken from \
                  the second copy"
             }
-            (FileState::Valid(first), _) => return Ok((Some(first.checkpoint), None)),
-            (FileState::Missing, None) => return Ok((None, None)),
-            (FileState::Missing, Some(copy)) => {
+            (CheckpointFileState::Valid(first), _) => return Ok((Some(first.checkpoint), None)),
+            (CheckpointFileState::Missing, None) => return Ok((None, None)),
+            (CheckpointFileState::Missing, Some(copy)) => {
                 copy.recovery_point = 0; // it was deleted on purpose, so scan the whole log
                 "missing: the log start offset was taken from its second copy"
             }
-            (FileState::Damaged, Some(_)) => "damaged: the log start offset was taken from its second copy",
-            (FileState::Damaged, None) => {
+            (CheckpointFileState::Damaged, Some(_)) => "damaged: the log start offset was taken from its second copy",
+            (CheckpointFileState::Damaged, None) => {
                 "damaged, without a second copy: the log starts at its first segment, and deleted records may \
                  be back"
             }
-            (FileState::Foreign, Some(_)) => {
+            (CheckpointFileState::Foreign, Some(_)) => {
                 "it belongs to another log: the log start offset was taken from its second copy"
             }
-            (FileState::Foreign, None) => {
+            (CheckpointFileState::Foreign, None) => {
                 "it belongs to another log, and there is no valid second copy: the log starts at its first \
                  segment, and deleted records may be back"
             }
         };
-        Ok((second, Some(what)))
+        Ok((second, Some(problem)))
     }
 
     /// Creates a checkpoint from the offsets that a previous owner recorded, such as a Kafka broker. It allows gaps
     /// anywhere.
-    pub(crate) fn of_elsewhere(log_start: Offset, recovery_point: Offset, cleaner_offset: Offset) -> Self {
+    pub(crate) fn imported(log_start: Offset, recovery_point: Offset, cleaner_offset: Offset) -> Self {
         let log_end = recovery_point.max(log_start);
         let known = Checkpoint {
             recovery_point,
@@ -202,11 +211,11 @@ impl Checkpoint {
             active_base: 0,
             active_size: 0,
         };
-        Checkpoint { cleaner_offset, ..known.without_places() }
+        Checkpoint { cleaner_offset, ..known.without_file_positions() }
     }
 
     /// Returns the checkpoint of a log that has never had a record.
-    pub(crate) fn of_an_empty_log() -> Self {
+    pub(crate) fn empty() -> Self {
         Checkpoint {
             recovery_point: 0,
             log_start: 0,
@@ -220,86 +229,89 @@ impl Checkpoint {
 
     /// Returns whether this is the log's own latest checkpoint, so that data after its recovery point was written in a
     /// known order.
-    pub(crate) fn has_places(&self) -> bool {
+    pub(crate) fn has_file_positions(&self) -> bool {
         self.active_base != NO_BASE
     }
 
     /// Drops the values that may be outdated if the files have changed since the checkpoint was written.
-    fn without_places(self) -> Self {
+    fn without_file_positions(self) -> Self {
         Checkpoint { cleaner_offset: 0, gaps_below: Offset::MAX, active_base: NO_BASE, active_size: 0, ..self }
     }
 }
 
 /// The content of a checkpoint file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Stored {
+struct StoredCheckpoint {
     checkpoint: Checkpoint,
     /// `None` in the files of earlier releases, and for a log without a topic id.
-    owner: Option<Owner>,
+    owner: Option<CheckpointOwner>,
 }
 
 /// The set of entries in a checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Format {
+enum CheckpointFormat {
     Current,
     /// The format of version 0.1.0, which has no `gaps-below`.
     BeforeCompaction,
 }
 
 /// The result of reading the checkpoint file or its second copy.
-enum FileState {
+enum CheckpointFileState {
     Missing,
     Damaged,
     /// The file is well formed, but describes another log.
     Foreign,
-    Valid(Stored),
+    Valid(StoredCheckpoint),
 }
 
-impl Stored {
+impl StoredCheckpoint {
     fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let points = [SyncPoint::Checkpoint, SyncPoint::CheckpointName];
-        write_atomically(disk, &path(dir), self.to_text(Format::Current).as_bytes(), points)?;
-        self.renew_copy(disk, dir);
+        write_atomically(disk, &path(dir), self.to_text(CheckpointFormat::Current).as_bytes(), points)?;
+        self.update_copy(disk, dir);
         Ok(())
     }
 
     /// Updates the second copy, and returns a report if it was damaged. A failure is ignored, because the primary file
     /// is valid and the next checkpoint tries again.
-    fn renew_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
+    fn update_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
         let (path, new) = (dir.join(CHECKPOINT_COPY), self.checkpoint);
         let found = parse_file(disk, &path).ok().flatten();
-        let former = found.as_ref().and_then(Option::as_ref);
-        if former == Some(self) || (found.is_none() && new.log_end == 0) {
+        let previous = found.as_ref().and_then(Option::as_ref);
+        if previous == Some(self) || (found.is_none() && new.log_end == 0) {
             return None; // an empty log has nothing to lose
         }
-        let damage = match former {
-            Some(former) => {
-                (former.owner.is_some() && former.owner != self.owner).then_some("it belongs to another log")
+        let damage = match previous {
+            Some(previous) => {
+                (previous.owner.is_some() && previous.owner != self.owner).then_some("it belongs to another log")
             }
-            None => found.is_some().then(|| damage_of(disk, &path)),
+            None => found.is_some().then(|| describe_damage(disk, &path)),
         };
         let is_older =
-            |former: Checkpoint| former.log_start == new.log_start && former.recovery_point <= new.recovery_point;
-        let _ = write_copy(disk, &path, self.to_text(Format::Current).as_bytes()).and_then(|file| match former {
-            Some(former) if is_older(former.checkpoint) && former.owner == self.owner => Ok(()),
-            None if new.log_start == 0 => Ok(()),
-            Some(_) => file.sync(SyncPoint::CheckpointInPlace),
-            None => {
-                file.sync(SyncPoint::CheckpointInPlace).and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName))
-            }
-        });
+            |previous: Checkpoint| previous.log_start == new.log_start && previous.recovery_point <= new.recovery_point;
+        let _ =
+            write_copy(disk, &path, self.to_text(CheckpointFormat::Current).as_bytes()).and_then(
+                |file| match previous {
+                    Some(previous) if is_older(previous.checkpoint) && previous.owner == self.owner => Ok(()),
+                    None if new.log_start == 0 => Ok(()),
+                    Some(_) => file.sync(SyncPoint::CheckpointInPlace),
+                    None => file
+                        .sync(SyncPoint::CheckpointInPlace)
+                        .and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName)),
+                },
+            );
         damage.map(|damage| DamagedFile::new(path, format!("{damage}: rewritten")))
     }
 
     /// Returns whether the whole directory seems to have been copied from another partition of the same topic: both files name
     /// `owner`, the segments fit, and the log start hides no record.
-    fn is_renumbered(&self, owner: &Owner, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    fn is_renumbered(&self, owner: &CheckpointOwner, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         for name in [CHECKPOINT_FILE, CHECKPOINT_COPY] {
             if parse_file(disk, &dir.join(name))?.flatten().is_some_and(|other| other.owner != self.owner) {
                 return Ok(false);
             }
         }
-        Ok(Owner::of(disk, dir)?.is_some_and(|own| own.topic_id == owner.topic_id)
+        Ok(CheckpointOwner::of_directory(disk, dir)?.is_some_and(|own| own.topic_id == owner.topic_id)
             && first_base(disk, dir)? == Some(self.checkpoint.log_start)
             && !contradicts_segments(&self.checkpoint, disk, dir)?)
     }
@@ -315,17 +327,20 @@ impl Stored {
             return Ok(log_start < copy.log_start);
         }
         // Version 0.1.0 does not maintain the copy.
-        let is_from_first_release = disk.entry(&path(dir))?.len == self.to_text(Format::BeforeCompaction).len() as u64;
+        let is_from_first_release =
+            disk.entry(&path(dir))?.len == self.to_text(CheckpointFormat::BeforeCompaction).len() as u64;
         Ok(!is_from_first_release && first_base(disk, dir)?.is_some_and(|base| base <= copy.log_start))
     }
 
-    fn to_text(&self, format: Format) -> String {
+    fn to_text(&self, format: CheckpointFormat) -> String {
         let Checkpoint { recovery_point, log_start, cleaner_offset, gaps_below, log_end, active_base, active_size } =
             self.checkpoint;
         let mut numbers = vec![("recovery-point", recovery_point), ("log-start-offset", log_start)];
         match format {
-            Format::Current => numbers.extend([("cleaner-offset", cleaner_offset), ("gaps-below", gaps_below)]),
-            Format::BeforeCompaction => numbers.push(("cleaner-offset", gaps_below)),
+            CheckpointFormat::Current => {
+                numbers.extend([("cleaner-offset", cleaner_offset), ("gaps-below", gaps_below)])
+            }
+            CheckpointFormat::BeforeCompaction => numbers.push(("cleaner-offset", gaps_below)),
         }
         numbers.extend([
             ("log-end-offset", log_end),
@@ -333,7 +348,7 @@ impl Stored {
             ("active-size", active_size.into()),
         ]);
         let mut lines: Vec<_> = numbers.into_iter().map(|(key, value)| format!("{key} {value:020}")).collect();
-        if let Some(Owner { topic_id, partition }) = &self.owner {
+        if let Some(CheckpointOwner { topic_id, partition }) = &self.owner {
             lines.extend([format!("topic-id {topic_id}"), format!("partition {partition:020}")]);
         }
         let text = format!("0\n{}\n{}\n", lines.len(), lines.join("\n"));
@@ -344,8 +359,8 @@ impl Stored {
         let entry = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
         let value = |key: &str| entry(key)?.parse().ok().filter(|value: &Offset| 0 <= *value);
         let (format, cleaner_offset, gaps_below) = match value("gaps-below") {
-            Some(gaps_below) => (Format::Current, value("cleaner-offset")?, gaps_below),
-            None => (Format::BeforeCompaction, 0, value("cleaner-offset")?),
+            Some(gaps_below) => (CheckpointFormat::Current, value("cleaner-offset")?, gaps_below),
+            None => (CheckpointFormat::BeforeCompaction, 0, value("cleaner-offset")?),
         };
         let checkpoint = Checkpoint {
             recovery_point: value("recovery-point")?,
@@ -357,11 +372,13 @@ impl Stored {
             active_size: FilePos::try_from(value("active-size")?).ok()?,
         };
         let owner = match entry("topic-id") {
-            Some(id) => Some(Owner { topic_id: id.to_owned(), partition: i32::try_from(value("partition")?).ok()? }),
+            Some(id) => {
+                Some(CheckpointOwner { topic_id: id.to_owned(), partition: i32::try_from(value("partition")?).ok()? })
+            }
             None => None,
         };
         // Re-encoding checks the version, the entry count, the CRC and the order together.
-        Some(Stored { checkpoint, owner }).filter(|stored| stored.to_text(format) == text)
+        Some(StoredCheckpoint { checkpoint, owner }).filter(|stored| stored.to_text(format) == text)
     }
 }
 
@@ -370,18 +387,18 @@ fn path(dir: &Path) -> PathBuf {
 }
 
 /// Reads the checkpoint file `name` and checks that it describes the log in `dir`.
-fn read(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<FileState> {
-    let Some(parsed) = parse_file(disk, &dir.join(name))? else { return Ok(FileState::Missing) };
-    let Some(stored) = parsed else { return Ok(FileState::Damaged) };
+fn read(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<CheckpointFileState> {
+    let Some(parsed) = parse_file(disk, &dir.join(name))? else { return Ok(CheckpointFileState::Missing) };
+    let Some(stored) = parsed else { return Ok(CheckpointFileState::Damaged) };
     let is_own = match &stored.owner {
         Some(owner) => owner.owns(disk, dir)? || stored.is_renumbered(owner, disk, dir)?,
         None => !contradicts_segments(&stored.checkpoint, disk, dir)?,
     };
-    Ok(if is_own { FileState::Valid(stored) } else { FileState::Foreign })
+    Ok(if is_own { CheckpointFileState::Valid(stored) } else { CheckpointFileState::Foreign })
 }
 
 /// Parses the checkpoint file at `path`. Returns `None` if it is missing, and `Some(None)` if it is damaged.
-fn parse_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<Stored>>> {
+fn parse_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<StoredCheckpoint>>> {
     let file = match disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,
@@ -389,7 +406,7 @@ fn parse_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<Stored>>
     let mut content = vec![0; 1024]; // longer than any checkpoint file
     let read = file.read_at(&mut content, 0)?;
     let text = content.get(..read).and_then(|text| std::str::from_utf8(text).ok());
-    Ok(Some(text.and_then(Stored::from_text)))
+    Ok(Some(text.and_then(StoredCheckpoint::from_text)))
 }
 
 #[cfg(test)]
@@ -409,8 +426,8 @@ mod tests {
     };
 
     fn sample_text() -> String {
-        let owner = Some(Owner { topic_id: "8XvtwWhcQ4WbGEcuGqCYmA".to_owned(), partition: 3 });
-        Stored { checkpoint: SAMPLE, owner }.to_text(Format::Current)
+        let owner = Some(CheckpointOwner { topic_id: "8XvtwWhcQ4WbGEcuGqCYmA".to_owned(), partition: 3 });
+        StoredCheckpoint { checkpoint: SAMPLE, owner }.to_text(CheckpointFormat::Current)
     }
 
     #[test]
@@ -423,27 +440,31 @@ mod tests {
 
     #[test]
     fn either_checkpoint_copy_suffices_and_damage_is_reported() {
-        let spoil: [fn(&Path); 5] = [
+        let corrupt: [fn(&Path); 5] = [
             |path| std::fs::remove_file(path).unwrap(),
             |path| std::fs::write(path, "").unwrap(),
             |path| std::fs::write(path, [0; 200]).unwrap(),
             |path| std::fs::write(path, sample_text().replace("log-start-offset 0", "log-start-offset 1")).unwrap(),
             |path| std::fs::write(path, sample_text().trim_end()).unwrap(),
         ];
-        for (number, spoil) in spoil.into_iter().enumerate() {
+        for (number, corrupt) in corrupt.into_iter().enumerate() {
             let dir = tempfile::tempdir().unwrap();
             let load = || Checkpoint::load(&RealDisk::default(), dir.path()).unwrap();
             SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
-            spoil(&dir.path().join(CHECKPOINT_COPY));
+            corrupt(&dir.path().join(CHECKPOINT_COPY));
             assert_eq!(load(), (Some(SAMPLE), None), "{number}");
             SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
-            spoil(&dir.path().join(CHECKPOINT_FILE));
-            let (found, what) = load();
+            corrupt(&dir.path().join(CHECKPOINT_FILE));
+            let (found, problem) = load();
             let found = found.unwrap();
             let recovery_point = if number == 0 { 0 } else { 4711 };
-            assert_eq!((found.log_start, found.recovery_point, found.anchor()), (3, recovery_point, None), "{number}");
-            assert!(what.unwrap().contains("taken from its second copy"), "{number}");
-            spoil(&dir.path().join(CHECKPOINT_COPY));
+            assert_eq!(
+                (found.log_start, found.recovery_point, found.recovery_position()),
+                (3, recovery_point, None),
+                "{number}"
+            );
+            assert!(problem.unwrap().contains("taken from its second copy"), "{number}");
+            corrupt(&dir.path().join(CHECKPOINT_COPY));
             assert_eq!(load().0, None);
             assert_eq!(load().1.is_none(), number == 0, "only two missing files should go unreported");
         }
@@ -458,14 +479,14 @@ mod tests {
             SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
             let disk = FaultyDisk::default();
             let faults = disk.faults();
-            faults.breaks.store(true, Ordering::SeqCst);
+            faults.keeps_failing.store(true, Ordering::SeqCst);
             *faults.changes_left.lock() = Some(changes);
             let is_stored = new.store(&disk, dir.path()).is_ok();
             let is_enough = faults.are_changes_left();
             let load = || Checkpoint::load(&RealDisk::default(), dir.path()).unwrap();
-            let (found, what) = load();
+            let (found, problem) = load();
             assert!(found == Some(new) || (found == Some(SAMPLE) && !is_stored), "{changes}: {found:?}");
-            assert_eq!(what, None);
+            assert_eq!(problem, None);
             if is_enough {
                 std::fs::write(dir.path().join(CHECKPOINT_FILE), "").unwrap();
                 assert_eq!(load().0.unwrap().log_start, 4000);
@@ -481,7 +502,7 @@ mod tests {
                     cleaner-offset 00000000000000000017\nlog-end-offset 00000000000000004712\n\
                     active-base 00000000000000004000\nactive-size 00000000000000081920\ncrc32 0558d2fc\n";
         assert_eq!(
-            Stored::from_text(text).map(|stored| stored.checkpoint),
+            StoredCheckpoint::from_text(text).map(|stored| stored.checkpoint),
             Some(Checkpoint { cleaner_offset: 0, ..SAMPLE })
         );
     }
@@ -490,14 +511,14 @@ mod tests {
     fn every_truncation_and_bit_flip_of_checkpoint_is_detected() {
         let text = sample_text();
         for len in 0..text.len() {
-            assert_eq!(Stored::from_text(&text[..len]), None, "truncated to {len}");
+            assert_eq!(StoredCheckpoint::from_text(&text[..len]), None, "truncated to {len}");
         }
         for at in 0..text.len() {
             for bit in 0..7 {
                 let mut bytes = text.clone().into_bytes();
                 bytes[at] ^= 1 << bit;
                 let changed = String::from_utf8(bytes).unwrap();
-                assert_eq!(Stored::from_text(&changed), None, "byte {at}, bit {bit}");
+                assert_eq!(StoredCheckpoint::from_text(&changed), None, "byte {at}, bit {bit}");
             }
         }
     }

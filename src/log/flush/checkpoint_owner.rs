@@ -19,21 +19,21 @@ const ID_LEN: usize = 22;
 
 /// The partition that a checkpoint was written for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::log) struct Owner {
+pub(in crate::log) struct CheckpointOwner {
     pub(in crate::log) topic_id: String,
     pub(in crate::log) partition: i32,
 }
 
-impl Owner {
+impl CheckpointOwner {
     /// Combines `topic_id` with the partition number in the name of `dir`.
     pub(in crate::log) fn new(topic_id: &str, dir: &Path) -> Option<Self> {
-        Some(Owner { topic_id: topic_id.to_owned(), partition: split_name(dir)?.1 })
+        Some(CheckpointOwner { topic_id: topic_id.to_owned(), partition: split_name(dir)?.1 })
     }
 
     /// Returns the owner of the log in `dir`, or `None` if its `partition.metadata` has no topic id.
-    pub(in crate::log) fn of(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
+    pub(in crate::log) fn of_directory(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let id = read_id(disk, &dir.join(PARTITION_METADATA), "topic_id:")?;
-        Ok(id.and_then(|id| Owner::new(&id, dir)))
+        Ok(id.and_then(|id| CheckpointOwner::new(&id, dir)))
     }
 
     /// Returns whether `dir` is this partition's directory.
@@ -88,14 +88,14 @@ pub(in crate::log) fn contradicts_segments(checkpoint: &Checkpoint, disk: &dyn D
     if checkpoint.active_base < checkpoint.gaps_below {
         return Ok(false); // compaction may have rewritten the segment since
     }
-    match compare(checkpoint, disk, dir) {
+    match compare_with_active_segment(checkpoint, disk, dir) {
         // The process that owns the log can remove segments meanwhile.
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => Ok(false),
         compared => compared,
     }
 }
 
-fn compare(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+fn compare_with_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     let base = checkpoint.active_base;
     let file = match disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -107,14 +107,16 @@ fn compare(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<b
         }
         file => file?,
     };
-    let Some(anchor) = checkpoint.anchor().filter(|anchor| anchor.file_pos > 0) else { return Ok(false) };
+    let Some(position) = checkpoint.recovery_position().filter(|position| position.file_pos > 0) else {
+        return Ok(false);
+    };
     let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
     let mut next_base_offset = [0; 8];
-    let is_confirmed = if len == anchor.file_pos {
-        end_offset(disk, dir, base)? == Some(anchor.offset)
+    let is_confirmed = if len == position.file_pos {
+        end_offset(disk, dir, base)? == Some(position.offset)
     } else {
-        let read = file.read_at(&mut next_base_offset, u64::from(anchor.file_pos))?;
-        read == next_base_offset.len() && Offset::from_be_bytes(next_base_offset) == anchor.offset
+        let read = file.read_at(&mut next_base_offset, u64::from(position.file_pos))?;
+        read == next_base_offset.len() && Offset::from_be_bytes(next_base_offset) == position.offset
     };
     if is_confirmed {
         return Ok(false);
@@ -123,11 +125,11 @@ fn compare(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<b
     let offsets = ScanOffsets { base, from: base, gaps_below: checkpoint.gaps_below };
     scan_until(&*file, 0..len, offsets, |file_pos, batch| {
         let end = (batch.next_offset(), file_pos + batch.size() as FilePos);
-        if end.0 < anchor.offset && end.1 < anchor.file_pos {
+        if end.0 < position.offset && end.1 < position.file_pos {
             return ControlFlow::Continue(());
         }
         reached = Some(end);
         ControlFlow::Break(())
     })?;
-    Ok(reached.is_some_and(|end| end != (anchor.offset, anchor.file_pos)))
+    Ok(reached.is_some_and(|end| end != (position.offset, position.file_pos)))
 }

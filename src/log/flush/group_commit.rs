@@ -3,7 +3,7 @@
 //! A thread that needs a sync joins the waiting group, or creates one and becomes its leader. The leader waits until
 //! the running sync has finished, closes its group, and syncs for all members. Threads that arrive meanwhile form the
 //! next group. A single caller thus syncs without any thread handoff. When groups follow each other without a pause, a
-//! dedicated sync thread can [take over](Log::take_over), because the device would be idle while the next leader wakes
+//! dedicated sync thread can [take over](Log::take_over_sync), because the device would be idle while the next leader wakes
 //! up.
 //!
 //! The members of a group wake each other. They need no lock afterwards, because they only load the log's offsets.
@@ -11,26 +11,29 @@
 use std::io;
 
 use crate::error::{Error, Result};
-use crate::log::lock_order::{Ordered, Place};
+use crate::log::lock_order::{LockRank, RankedMutex};
 use crate::log::log::Log;
-use crate::segment::{End, Segment};
+use crate::segment::{Segment, SegmentEnd};
 use crate::sync::{Arc, AtomicI64, AtomicUsize, OnceLock, Ordering};
 use crate::sys::SyncPoint;
 use crate::types::Offset;
 
 /// The durable offset of a log, and the groups of threads that are waiting for an fsync.
 #[derive(Debug)]
-pub(in crate::log) struct Syncing {
+pub(in crate::log) struct GroupCommit {
     /// All records below this offset are durable. Raised by the sync leader after its fsync, and when the log start
     /// offset passes it. A stale value only makes a thread wait for data that is already durable.
     durable: AtomicI64,
-    groups: Ordered<SyncGroups>,
+    groups: RankedMutex<SyncGroups>,
 }
 
-impl Syncing {
+impl GroupCommit {
     /// Creates the sync state of a log that is durable below offset `durable`.
     pub(in crate::log) fn new(durable: Offset) -> Self {
-        Syncing { durable: AtomicI64::new(durable), groups: Ordered::new(Place::Grouping, SyncGroups::default()) }
+        GroupCommit {
+            durable: AtomicI64::new(durable),
+            groups: RankedMutex::new(LockRank::Grouping, SyncGroups::default()),
+        }
     }
 
     /// Returns the offset below which all records are known to be durable.
@@ -40,7 +43,7 @@ impl Syncing {
     }
 
     /// Raises the durable offset to a new log start offset, because deleted records need no sync.
-    pub(super) fn leave_behind(&self, log_start: Offset) {
+    pub(super) fn advance_to_log_start(&self, log_start: Offset) {
         self.durable.fetch_max(log_start, Ordering::Release);
     }
 
@@ -54,7 +57,7 @@ impl Syncing {
     pub(in crate::log) fn sync_to(&self, log: &Log, target: Offset) -> Result<()> {
         let target = target.min(log.view.load().log_end()); // only appended records can be synced
         while self.durable() < target {
-            self.sync_after(log, Some(target), || {}, || false)?;
+            self.commit_group(log, Some(target), || {}, || false)?;
         }
         Ok(())
     }
@@ -71,71 +74,71 @@ impl Syncing {
     /// # Errors
     ///
     /// The errors of [`sync_to`](Log::sync_to).
-    pub(in crate::log) fn sync_after(
+    pub(in crate::log) fn commit_group(
         &self,
         log: &Log,
         target: Option<Offset>,
         write: impl FnOnce(),
-        hand_over: impl FnOnce() -> bool,
+        delegate: impl FnOnce() -> bool,
     ) -> Result<()> {
         log.check_failure()?;
         let mut groups = self.groups.lock();
         let covers = |group: &&Arc<SyncGroup>| {
-            let is_under_way =
-                group.released.get().is_none() && group.ended.first().is_some_and(|ended| ended.get().is_none());
-            is_under_way && target.is_some_and(|target| target <= group.covers.load(Ordering::Relaxed))
+            let is_running =
+                group.released.get().is_none() && group.wait_slots.first().is_some_and(|ended| ended.get().is_none());
+            is_running && target.is_some_and(|target| target <= group.covered_end.load(Ordering::Relaxed))
         };
-        if let Some(group) = groups.closed.as_ref().filter(covers).or(groups.forming.as_ref()).cloned() {
+        if let Some(group) = groups.closed.as_ref().filter(covers).or(groups.waiting.as_ref()).cloned() {
             drop(groups);
             return group.wait();
         }
         let group = Arc::new(SyncGroup::default());
-        groups.forming = Some(Arc::clone(&group));
-        let former = groups.closed.clone();
+        groups.waiting = Some(Arc::clone(&group));
+        let previous = groups.closed.clone();
         drop(groups);
-        if let Some(former) = former {
-            former.released.wait();
+        if let Some(previous) = previous {
+            previous.released.wait();
         }
-        let Some(turn) = self.close_group(log, |forming| Arc::ptr_eq(forming, &group)) else {
-            group.end(); // another thread took the group over and has synced it
+        let Some(leader) = self.close_group(log, |forming| Arc::ptr_eq(forming, &group)) else {
+            group.wake_members(); // another thread took the group over and has synced it
             return group.outcome();
         };
         write();
-        let outcome = turn.sync();
-        turn.end(&outcome, hand_over);
+        let outcome = leader.sync();
+        leader.finish(&outcome, delegate);
         outcome
     }
 
     /// Becomes the sync leader, unless a sync is running or waiting to run, or the log has failed.
-    pub(in crate::log) fn try_turn<'a>(&self, log: &'a Log) -> Option<Turn<'a>> {
+    pub(in crate::log) fn try_lead<'a>(&self, log: &'a Log) -> Option<SyncLeader<'a>> {
         let mut groups = self.groups.lock();
-        let is_under_way = groups.closed.as_ref().is_some_and(|group| group.released.get().is_none());
-        if is_under_way || groups.forming.is_some() || log.failure.get().is_some() {
+        let is_running = groups.closed.as_ref().is_some_and(|group| group.released.get().is_none());
+        if is_running || groups.waiting.is_some() || log.failure.get().is_some() {
             return None;
         }
         let group = Arc::<SyncGroup>::default();
-        let former = groups.closed.replace(Arc::clone(&group));
-        Some(Turn { log, group, former, ended: false })
+        let previous = groups.closed.replace(Arc::clone(&group));
+        Some(SyncLeader { log, group, previous, ended: false })
     }
 
     /// Becomes the sync leader of the waiting group, which the previous leader has delegated.
-    pub(in crate::log) fn take_over<'a>(&self, log: &'a Log) -> Option<Turn<'a>> {
+    pub(in crate::log) fn take_over<'a>(&self, log: &'a Log) -> Option<SyncLeader<'a>> {
         self.close_group(log, |_| true)
     }
 
     /// Closes the waiting group if `matches` accepts it, and makes the caller its sync leader. Later threads form a new
     /// group.
-    fn close_group<'a>(&self, log: &'a Log, is_its: impl FnOnce(&Arc<SyncGroup>) -> bool) -> Option<Turn<'a>> {
+    fn close_group<'a>(&self, log: &'a Log, matches: impl FnOnce(&Arc<SyncGroup>) -> bool) -> Option<SyncLeader<'a>> {
         let mut groups = self.groups.lock();
-        let group = groups.forming.take_if(|forming| is_its(forming))?;
-        let former = groups.closed.replace(Arc::clone(&group));
-        Some(Turn { log, group, former, ended: false })
+        let group = groups.waiting.take_if(|forming| matches(forming))?;
+        let previous = groups.closed.replace(Arc::clone(&group));
+        Some(SyncLeader { log, group, previous, ended: false })
     }
 
     /// Returns whether a group is waiting for the next fsync to start.
     #[cfg(test)]
-    pub(in crate::log) fn has_forming_group(&self) -> bool {
-        self.groups.lock().forming.is_some()
+    pub(in crate::log) fn has_waiting_group(&self) -> bool {
+        self.groups.lock().waiting.is_some()
     }
 
     /// Returns whether all appended records are durable and visible, so that a sync has nothing to do.
@@ -155,27 +158,27 @@ impl Syncing {
     /// earlier segments are still durable then, and recovery finds them intact. That does not hold if they contain
     /// [damage](crate::log::recovery::unverified_tail), so in that case the sync fails.
     fn sync_written(&self, log: &Log) -> Result<()> {
-        log.inherited.settle_inherited(log)?;
+        log.unverified_tail.verify(log)?;
         let view = log.view.load_full();
         if log.checkpointer.recovery_point() < view.active().base() {
             let sealed = log.seal_rolled();
             log.check_failure()?;
-            if log.inherited.is_damaged() {
+            if log.unverified_tail.is_damaged() {
                 sealed?;
             }
         }
         for segment in view.segments_from(self.durable()) {
-            self.note_synced(log, segment, segment.sync(SyncPoint::Commit))?;
+            self.on_synced(log, segment, segment.sync(SyncPoint::Commit))?;
         }
         Ok(())
     }
 
     /// Handles the result of syncing the oldest segment that was not durable. On success, advances the high watermark
     /// and the durable offset.
-    pub(super) fn note_synced(&self, log: &Log, segment: &Segment, synced: io::Result<End>) -> Result<()> {
-        let end = synced.map_err(|error| log.not_synced(segment, error))?;
+    pub(super) fn on_synced(&self, log: &Log, segment: &Segment, synced: io::Result<SegmentEnd>) -> Result<()> {
+        let end = synced.map_err(|error| log.on_sync_error(segment, error))?;
         // Publish the records first, because a thread that sees them as durable may fetch them.
-        segment.show(end);
+        segment.advance_visible(end);
         self.durable.fetch_max(end.offset, Ordering::Release);
         Ok(())
     }
@@ -185,7 +188,7 @@ impl Syncing {
 #[derive(Debug, Default)]
 struct SyncGroups {
     /// The group that is waiting for the next fsync, which new threads join.
-    forming: Option<Arc<SyncGroup>>,
+    waiting: Option<Arc<SyncGroup>>,
     /// The group that was closed last. Its fsync is running or has finished.
     closed: Option<Arc<SyncGroup>>,
 }
@@ -196,22 +199,22 @@ struct SyncGroup {
     /// Number of members, excluding the leader.
     members: AtomicUsize,
     /// The offset below which this fsync makes records durable, set when it starts. A stale value costs one more fsync.
-    covers: AtomicI64,
+    covered_end: AtomicI64,
     /// Signals that the fsync has finished. A few members wait on each slot; see [`wait`](SyncGroup::wait).
-    ended: [OnceLock<()>; PLACES],
+    wait_slots: [OnceLock<()>; WAIT_SLOTS],
     /// The error of the sync, for the members. A retriable error is stored only here, and a permanent one also in the
     /// log.
-    refusal: OnceLock<Error>,
+    error: OnceLock<Error>,
     /// Set when the leader of the next group may stop waiting: either it can start its fsync, or another thread has
     /// synced for it.
     released: OnceLock<()>,
 }
 
 /// Number of slots on which the members of a group wait.
-const PLACES: usize = 15;
+const WAIT_SLOTS: usize = 15;
 
 /// Number of members per wait slot. The last slot takes all remaining members.
-const MEMBERS_OF_PLACE: usize = 8;
+const MEMBERS_PER_SLOT: usize = 8;
 
 impl SyncGroup {
     /// Joins the group and blocks until its fsync has finished.
@@ -221,13 +224,13 @@ impl SyncGroup {
     /// each slot wake its children.
     fn wait(&self) -> Result<()> {
         let number = self.members.fetch_add(1, Ordering::Relaxed);
-        let place = (number / MEMBERS_OF_PLACE).min(PLACES - 1);
-        if let Some(ended) = self.ended.get(place) {
-            ended.wait();
+        let slot = (number / MEMBERS_PER_SLOT).min(WAIT_SLOTS - 1);
+        if let Some(wait_slots) = self.wait_slots.get(slot) {
+            wait_slots.wait();
         }
-        let next = match number % MEMBERS_OF_PLACE {
-            0 => self.ended.get(2 * place + 1),
-            1 => self.ended.get(2 * place + 2),
+        let next = match number % MEMBERS_PER_SLOT {
+            0 => self.wait_slots.get(2 * slot + 1),
+            1 => self.wait_slots.get(2 * slot + 2),
             _ => None,
         };
         next.map(|next| next.set(()));
@@ -236,28 +239,28 @@ impl SyncGroup {
 
     /// Returns the result of the sync for the members.
     fn outcome(&self) -> Result<()> {
-        self.refusal.get().map_or(Ok(()), |error| Err(error.clone()))
+        self.error.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
     /// Wakes the members of the first slot, which wake the others.
-    fn end(&self) {
-        self.ended.first().map(|first| first.set(()));
+    fn wake_members(&self) {
+        self.wait_slots.first().map(|first| first.set(()));
     }
 }
 
 /// The exclusive right to sync a log for one group. If it is dropped by a panic, the log fails and the waiting threads
 /// are woken.
 #[derive(Debug)]
-pub(crate) struct Turn<'a> {
+pub(crate) struct SyncLeader<'a> {
     log: &'a Log,
     group: Arc<SyncGroup>,
     /// The previous group. If this group was taken over, its original leader is still waiting for the previous group to
     /// be released.
-    former: Option<Arc<SyncGroup>>,
+    previous: Option<Arc<SyncGroup>>,
     ended: bool,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> SyncLeader<'a> {
     pub(super) fn log(&self) -> &'a Log {
         self.log
     }
@@ -271,37 +274,37 @@ impl<'a> Turn<'a> {
         self.log.check_failure()?;
         self.begin();
         let log = self.log;
-        if log.syncing.is_all_durable(log) { Ok(()) } else { log.syncing.sync_written(log) }
+        if log.group_commit.is_all_durable(log) { Ok(()) } else { log.group_commit.sync_written(log) }
     }
 
     /// Records that the fsync is starting, and covers everything appended so far.
     pub(super) fn begin(&self) {
-        self.group.covers.store(self.log.view.load().log_end(), Ordering::Relaxed);
+        self.group.covered_end.store(self.log.view.load().log_end(), Ordering::Relaxed);
     }
 
     /// Ends the sync and wakes the members of the group. If the next group has formed, calls `delegate` to offer it to
     /// another thread, and wakes its leader if that returns `false`. Returns whether the next group was delegated.
-    pub(crate) fn end(mut self, outcome: &Result<()>, hand_over: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn finish(mut self, outcome: &Result<()>, delegate: impl FnOnce() -> bool) -> bool {
         if let Err(error) = outcome {
-            let _ = self.group.refusal.set(error.clone()); // a group has only one sync leader
+            let _ = self.group.error.set(error.clone()); // a group has only one sync leader
         }
         let next_has_formed = {
-            let groups = self.log.syncing.groups.lock();
-            if groups.forming.is_none() {
+            let groups = self.log.group_commit.groups.lock();
+            if groups.waiting.is_none() {
                 let _ = self.group.released.set(()); // under the lock, so that a later thread does not wait
             }
-            groups.forming.is_some()
+            groups.waiting.is_some()
         };
-        let is_handed_over = next_has_formed && hand_over();
-        if next_has_formed && !is_handed_over {
+        let is_delegated = next_has_formed && delegate();
+        if next_has_formed && !is_delegated {
             let _ = self.group.released.set(());
         }
         self.ended = true;
-        is_handed_over
+        is_delegated
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for SyncLeader<'_> {
     fn drop(&mut self) {
         if !self.ended {
             self.log.fail(Error::storage(
@@ -310,9 +313,9 @@ impl Drop for Turn<'_> {
             let _ = self.group.released.set(());
         }
         let members = self.group.members.load(Ordering::Relaxed); // earlier members wake any that join now
-        let released = self.former.as_ref().is_some_and(|former| former.released.set(()).is_ok());
-        if !released || members <= MEMBERS_OF_PLACE {
-            self.group.end();
+        let released = self.previous.as_ref().is_some_and(|previous| previous.released.set(()).is_ok());
+        if !released || members <= MEMBERS_PER_SLOT {
+            self.group.wake_members();
         } // else the original leader wakes the members, so that this thread can serve the next group
     }
 }

@@ -2,18 +2,18 @@
 
 use super::checkpoint::Checkpoint;
 use crate::error::{Error, Result};
-use crate::log::lock_order::{Ordered, OrderedGuard, Place};
-use crate::log::log::{Log, LogPlace};
+use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
+use crate::log::log::{Log, LogContext};
 use crate::log::producer::manager::write_snapshot;
-use crate::log::view::View;
-use crate::segment::{End, Segment};
+use crate::log::view::SegmentList;
+use crate::segment::{Segment, SegmentEnd};
 use crate::sync::{AtomicI64, Ordering};
-use crate::sys::{SyncPoint, is_full};
+use crate::sys::{SyncPoint, is_disk_full_error};
 use crate::types::{FilePos, Offset};
 
 /// The part of a log that a sealing pass covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) enum Seal {
+pub(in crate::log) enum SealScope {
     /// Seals the rolled segments, and moves the recovery point to the base offset of the active segment.
     Rolled,
     /// Also syncs the active segment, and moves the recovery point to its current end.
@@ -24,22 +24,22 @@ pub(in crate::log) enum Seal {
 
 /// The position in a segment up to which the checkpoint declares everything durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) struct Anchor {
+pub(in crate::log) struct RecoveryPosition {
     /// Base offset of the segment.
     pub(in crate::log) base: Offset,
-    pub(in crate::log) end: End,
+    pub(in crate::log) end: SegmentEnd,
 }
 
 /// The bytes after the last checkpoint that justify a new one. For fewer, scanning them in recovery is cheaper than the
 /// fsyncs.
-const UNCHECKED_MAX: FilePos = 4 << 20;
+const CHECKPOINT_INTERVAL_BYTES: FilePos = 4 << 20;
 
 /// The owner of a log's recovery point. It seals rolled segments and writes the checkpoint.
 #[derive(Debug)]
 pub(in crate::log) struct Checkpointer {
     /// Held while segments are sealed and the checkpoint is written, so that checkpoints never go backwards. Contains
     /// the file position of the recovery point, if the checkpoint records one.
-    sealing: Ordered<Option<Anchor>>,
+    sealing: RankedMutex<Option<RecoveryPosition>>,
     /// The recovery point in the checkpoint file: all records below it are durable. Raised under `sealing`. A stale
     /// value only causes a redundant sealing pass.
     recovery_point: AtomicI64,
@@ -47,8 +47,11 @@ pub(in crate::log) struct Checkpointer {
 
 impl Checkpointer {
     /// Creates the state from the checkpoint that recovery found.
-    pub(in crate::log) fn new(recovery_point: Offset, anchor: Option<Anchor>) -> Self {
-        Checkpointer { sealing: Ordered::new(Place::Sealing, anchor), recovery_point: AtomicI64::new(recovery_point) }
+    pub(in crate::log) fn new(recovery_point: Offset, position: Option<RecoveryPosition>) -> Self {
+        Checkpointer {
+            sealing: RankedMutex::new(LockRank::Sealing, position),
+            recovery_point: AtomicI64::new(recovery_point),
+        }
     }
 
     /// Returns the offset below which the checkpoint on disk declares all records durable.
@@ -57,18 +60,18 @@ impl Checkpointer {
     }
 
     /// Takes the sealing lock, which keeps other threads from sealing segments and from writing the checkpoint.
-    pub(in crate::log) fn begin_sealing(&self) -> OrderedGuard<'_, Option<Anchor>> {
+    pub(in crate::log) fn lock_sealing(&self) -> RankedGuard<'_, Option<RecoveryPosition>> {
         self.sealing.lock()
     }
 
     /// Publishes the recovery point of the checkpoint on disk, and its file position if that is known.
-    fn note_checkpoint(
+    fn publish_checkpoint(
         &self,
-        sealing: &mut OrderedGuard<'_, Option<Anchor>>,
+        sealing: &mut RankedGuard<'_, Option<RecoveryPosition>>,
         recovery_point: Offset,
-        anchor: Option<Anchor>,
+        position: Option<RecoveryPosition>,
     ) {
-        **sealing = anchor;
+        **sealing = position;
         self.recovery_point.store(recovery_point, Ordering::Release);
     }
 
@@ -80,7 +83,7 @@ impl Checkpointer {
     /// A permanent error if the disk failed, after which the log rejects appends. A retriable error if a lack of disk
     /// space or file descriptors prevented writing the checkpoint or trimming a preallocated tail; call it again later.
     pub(in crate::log) fn seal_rolled(&self, log: &Log) -> Result<()> {
-        self.seal(log, Seal::Rolled)
+        self.seal(log, SealScope::Rolled)
     }
 
     /// Returns whether rolled segments are waiting for [`seal_rolled`](Log::seal_rolled).
@@ -91,7 +94,7 @@ impl Checkpointer {
     /// Returns whether all rolled segments are sealed. The recovery point alone does not show that: after a clean close
     /// it is the log end offset, which becomes the next base offset if the first append after reopening rolls the
     /// segment.
-    fn is_rolled_sealed(&self, view: &View) -> bool {
+    fn is_rolled_sealed(&self, view: &SegmentList) -> bool {
         let rolled = view.segments().iter().rev().nth(1);
         view.active().base() <= self.recovery_point() && rolled.is_none_or(|segment| segment.is_sealed())
     }
@@ -103,108 +106,110 @@ impl Checkpointer {
     ///
     /// The errors of [`seal_rolled`](Log::seal_rolled).
     pub(in crate::log) fn checkpoint(&self, log: &Log) -> Result<()> {
-        if log.is_settling() {
+        if log.is_verifying_tail() {
             return Ok(()); // the thread that verifies the tail writes a checkpoint afterwards
         }
         let active = log.view.load().active().clone();
-        let unchecked = {
-            let sealed = self.begin_sealing();
-            let from = sealed.filter(|anchor| anchor.base == active.base()).map_or(0, |anchor| anchor.end.file_pos);
+        let bytes_since_checkpoint = {
+            let sealed = self.lock_sealing();
+            let from =
+                sealed.filter(|position| position.base == active.base()).map_or(0, |position| position.end.file_pos);
             active.written().file_pos.saturating_sub(from)
         };
-        if unchecked < UNCHECKED_MAX || log.failure.get().is_some() || log.is_closed() {
+        if bytes_since_checkpoint < CHECKPOINT_INTERVAL_BYTES || log.failure.get().is_some() || log.is_closed() {
             return Ok(());
         }
-        self.seal(log, Seal::Synced)
+        self.seal(log, SealScope::Synced)
     }
 
     /// Seals the segments in `scope`, and writes the checkpoint.
-    pub(in crate::log) fn seal(&self, log: &Log, which: Seal) -> Result<()> {
-        self.seal_with_start(log, which, log.log_start())
+    pub(in crate::log) fn seal(&self, log: &Log, scope: SealScope) -> Result<()> {
+        self.seal_with_start(log, scope, log.log_start())
     }
 
     /// Like [`seal`](Checkpointer::seal), but also raises the log start offset to `log_start`: first on disk, then for
     /// readers.
-    pub(in crate::log) fn seal_with_start(&self, log: &Log, which: Seal, log_start: Offset) -> Result<()> {
+    pub(in crate::log) fn seal_with_start(&self, log: &Log, scope: SealScope, log_start: Offset) -> Result<()> {
         log.check_failure()?;
-        log.inherited.settle_inherited(log)?;
-        let mut sealed = self.begin_sealing();
+        log.unverified_tail.verify(log)?;
+        let mut sealed = self.lock_sealing();
         log.check_failure()?;
         let moves_start = log.log_start() < log_start;
         let view = log.view.load_full();
         let (active, segments) = (view.active(), view.segments());
-        if which == Seal::Rolled && !moves_start && self.is_rolled_sealed(&view) {
+        if scope == SealScope::Rolled && !moves_start && self.is_rolled_sealed(&view) {
             return Ok(()); // another thread or a close has already sealed them
         }
-        let is_known = *sealed == Some(Anchor { base: active.base(), end: active.written() });
-        if which == Seal::All && !moves_start && is_known && active.is_sealed() {
-            write_snapshot(log, which); // at most an empty snapshot that forces a replay
+        let is_checkpointed = *sealed == Some(RecoveryPosition { base: active.base(), end: active.written() });
+        if scope == SealScope::All && !moves_start && is_checkpointed && active.is_sealed() {
+            write_snapshot(log, scope); // at most an empty snapshot that forces a replay
             return Ok(()); // nothing was appended since the checkpoint was written
         }
-        if which == Seal::All {
-            log.writer.lock().let_go(); // a later append would reopen the segment
+        if scope == SealScope::All {
+            log.writer.lock().release_file(); // a later append would reopen the segment
         }
-        let finished = if which == Seal::All { segments.len() } else { segments.len().saturating_sub(1) };
-        for segment in segments.iter().take(finished).filter(|segment| !segment.is_sealed()) {
+        let seal_count = if scope == SealScope::All { segments.len() } else { segments.len().saturating_sub(1) };
+        for segment in segments.iter().take(seal_count).filter(|segment| !segment.is_sealed()) {
             trim(log, segment)?;
-            segment.seal().map_err(|error| log.not_synced(segment, error))?;
-            if which != Seal::All {
+            segment.seal().map_err(|error| log.on_sync_error(segment, error))?;
+            if scope != SealScope::All {
                 // Let retention run between segments, because the segments that it deletes need no fsync.
                 drop(sealed);
-                sealed = self.begin_sealing();
+                sealed = self.lock_sealing();
                 log.check_failure()?; // the directory may now belong to another log
                 if !moves_start && active.is_sealed() && log.is_closed() {
                     return Ok(()); // the close has sealed the rest
                 }
             }
         }
-        let known = self.recovery_point(); // retention may have advanced it meanwhile
-        let (base, end, recovery_point) = match which {
-            Seal::Rolled => {
-                let (view, recovery_point) = (log.view.load_full(), active.base().max(known));
+        let old_recovery_point = self.recovery_point(); // retention may have advanced it meanwhile
+        let (base, end, recovery_point) = match scope {
+            SealScope::Rolled => {
+                let (view, recovery_point) = (log.view.load_full(), active.base().max(old_recovery_point));
                 let open = view.segments_from(recovery_point).first().unwrap_or(view.active());
                 (open.base(), open.written(), recovery_point)
             }
-            Seal::Synced => {
-                let end = active.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.not_synced(active, error))?;
-                if end.offset < known {
+            SealScope::Synced => {
+                let end =
+                    active.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.on_sync_error(active, error))?;
+                if end.offset < old_recovery_point {
                     return Ok(()); // retention has deleted all of it meanwhile
                 }
                 (active.base(), end, end.offset)
             }
-            Seal::All => (active.base(), active.written(), active.written().offset),
+            SealScope::All => (active.base(), active.written(), active.written().offset),
         };
-        write_snapshot(log, which); // the checkpoint's directory sync also covers this file's name
+        write_snapshot(log, scope); // the checkpoint's directory sync also covers this file's name
         store_checkpoint(log, recovery_point, log_start, base, end)?;
-        let anchor = (recovery_point == end.offset).then_some(Anchor { base, end });
-        self.note_checkpoint(&mut sealed, recovery_point, anchor);
+        let position = (recovery_point == end.offset).then_some(RecoveryPosition { base, end });
+        self.publish_checkpoint(&mut sealed, recovery_point, position);
         log.view.raise_log_start(log_start);
         Ok(())
     }
 
     /// Rewrites the checkpoint with the same recovery point, to persist the cleaner offset and `gaps_below`.
-    pub(in crate::log) fn renew_checkpoint(&self, log: &Log) -> Result<()> {
-        self.begin_at(log, log.log_start())
+    pub(in crate::log) fn rewrite_checkpoint(&self, log: &Log) -> Result<()> {
+        self.advance_start_to_segment(log, log.log_start())
     }
 
     /// Advances the log start offset to `log_start`, the base offset of a segment: first on disk, then for readers. The
     /// records below it need no fsync, because recovery starts the log at that segment whatever a crash leaves of them.
-    pub(in crate::log) fn begin_at(&self, log: &Log, log_start: Offset) -> Result<()> {
-        let mut sealed = self.begin_sealing();
+    pub(in crate::log) fn advance_start_to_segment(&self, log: &Log, log_start: Offset) -> Result<()> {
+        let mut sealed = self.lock_sealing();
         log.check_failure()?;
-        let (view, known) = (log.view.load_full(), self.recovery_point());
-        let recovery_point = known.max(log_start);
+        let (view, old_recovery_point) = (log.view.load_full(), self.recovery_point());
+        let recovery_point = old_recovery_point.max(log_start);
         // The segments before this one are sealed. Those after the recovery point may not be.
         let open = view.segments_from(recovery_point).first().unwrap_or(view.active());
-        if known < recovery_point {
-            open.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.not_synced(open, error))?; // also syncs its name
-            self.note_checkpoint(&mut sealed, known, None);
+        if old_recovery_point < recovery_point {
+            open.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.on_sync_error(open, error))?; // also syncs its name
+            self.publish_checkpoint(&mut sealed, old_recovery_point, None);
         }
-        let (base, end) = sealed.map_or((open.base(), open.written()), |anchor| (anchor.base, anchor.end));
+        let (base, end) = sealed.map_or((open.base(), open.written()), |position| (position.base, position.end));
         store_checkpoint(log, recovery_point, log_start, base, end)?;
-        log.syncing.leave_behind(log_start);
-        let anchor = *sealed;
-        self.note_checkpoint(&mut sealed, recovery_point, anchor);
+        log.group_commit.advance_to_log_start(log_start);
+        let position = *sealed;
+        self.publish_checkpoint(&mut sealed, recovery_point, position);
         log.view.raise_log_start(log_start);
         Ok(())
     }
@@ -213,39 +218,45 @@ impl Checkpointer {
 /// Truncates the preallocated tail of a segment, which must happen before the recovery point moves past it. A failure
 /// only holds back the recovery point, because recovery recognizes trailing zeros.
 fn trim(log: &Log, segment: &Segment) -> Result<()> {
-    log.place
+    log.context
         .reserve
         .with_half_io(|| segment.trim()) // some file systems need space to truncate
         .map_err(|error| Error::io("trim the segment", &segment.path(), error).in_partition(log.partition()))
 }
 
-fn store_checkpoint(log: &Log, recovery_point: Offset, log_start: Offset, active_base: Offset, end: End) -> Result<()> {
+fn store_checkpoint(
+    log: &Log,
+    recovery_point: Offset,
+    log_start: Offset,
+    active_base: Offset,
+    end: SegmentEnd,
+) -> Result<()> {
     let checkpoint = Checkpoint {
         recovery_point,
         log_start: log_start.max(log.log_start()),
-        cleaner_offset: log.cleaning.offset().min(end.offset),
+        cleaner_offset: log.cleaner_state.offset().min(end.offset),
         gaps_below: log.gaps_below().min(end.offset),
         log_end: end.offset,
         active_base,
         active_size: end.file_pos,
     };
-    let LogPlace { disk, dir, reserve, .. } = &log.place;
+    let LogContext { disk, dir, reserve, .. } = &log.context;
     // Another process may take each part of the reserve as it is released, so leave half of it for offset commits.
     let stored = match reserve.with_half_io(|| checkpoint.store(&**disk, dir)) {
-        Err(full) if is_full(&full) => match checkpoint.store_in_place(&**disk, dir) {
+        Err(full) if is_disk_full_error(&full) => match checkpoint.store_in_place(&**disk, dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(full), // a new log has no file to overwrite
             stored => stored,
         },
         stored => stored,
     };
     stored.map_err(|error| {
-        let refused = Error::io("write the checkpoint", dir, error).in_partition(log.partition());
-        if refused.is_retriable() {
-            return refused;
+        let io_error = Error::io("write the checkpoint", dir, error).in_partition(log.partition());
+        if io_error.is_retriable() {
+            return io_error;
         }
         let reason =
             "the checkpoint could not be written, so the partition accepts no more writes; close the broker and \
              open it again";
-        log.fail(Error::storage(reason).at_file(dir).caused_by(refused))
+        log.fail(Error::storage(reason).at_file(dir).caused_by(io_error))
     })
 }

@@ -9,7 +9,7 @@
 //! # Invariants
 //!
 //! - A transaction without a marker blocks readers if it started at or above the `gaps_below` of
-//!   [`LogPlace`](crate::log::LogPlace). It was written by thalweg, and will be ended. Compaction never moves
+//!   [`LogContext`](crate::log::LogContext). It was written by thalweg, and will be ended. Compaction never moves
 //!   `gaps_below` past it.
 //! - A transaction without a marker that started below that offset was imported with the log, and can never be decided.
 //!   It is treated as uncommitted and skipped.
@@ -23,17 +23,17 @@ use std::io;
 use std::ops::Range;
 
 use crate::error::Result;
-use crate::log::fetch::read::{Fetched, Unreadable};
+use crate::log::fetch::read::{Fetched, SegmentReadError};
 use crate::log::log::{DamagedRange, Log};
-use crate::log::view::View;
+use crate::log::view::SegmentList;
 use crate::record::{Batch, BatchHeader, Batches, Compression, ControlType, Malformed, RecordIter};
-use crate::segment::{End, ReadFailure, Segment, SegmentReader, follows};
+use crate::segment::{ReadFailure, Segment, SegmentEnd, SegmentReader, follows};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{FilePos, Offset};
 
 /// The transaction outcome of a batch, as readers need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) enum Outcome {
+pub(in crate::log) enum TransactionOutcome {
     /// The batch belongs to a committed transaction, or to none.
     Committed,
     /// The batch's transaction was aborted or has not ended.
@@ -44,9 +44,9 @@ pub(in crate::log) enum Outcome {
 
 /// The transaction outcome of a batch, as compaction needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) enum Fate {
+pub(in crate::log) enum BatchDisposition {
     /// The batch is committed or not transactional, and is compacted normally.
-    Counts,
+    Committed,
     /// The batch's transaction has an abort marker, so its records are removed.
     Aborted,
     /// The transaction has no known marker. Its records are retained, but do not supersede other records.
@@ -55,47 +55,49 @@ pub(in crate::log) enum Fate {
 
 /// The uncommitted transactions in a range of a log.
 #[derive(Debug)]
-pub(in crate::log) struct Transactions {
+pub(in crate::log) struct UncommittedTransactions {
     /// Sorted by producer id, then by offset. The ranges of one producer do not overlap.
-    spans: Vec<Span>,
+    spans: Vec<TransactionSpan>,
     /// The offset ranges that the scan could not read.
-    unseen: Vec<Range<Offset>>,
+    unreadable: Vec<Range<Offset>>,
 }
 
 /// The offset range of one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Span {
+struct TransactionSpan {
     producer_id: i64,
     /// Base offset of the transaction's first remaining batch.
     first: Offset,
     /// Offset of the marker, or the last offset at which the transaction was known to be open.
     last: Offset,
-    outcome: Outcome,
+    outcome: TransactionOutcome,
 }
 
-impl Transactions {
+impl UncommittedTransactions {
     /// Returns the outcome of a transactional data batch.
-    pub(in crate::log) fn outcome(&self, batch: &Batch<'_>) -> Outcome {
-        if self.unseen.iter().any(|unseen| unseen.contains(&batch.base_offset())) {
-            return Outcome::Unknown;
+    pub(in crate::log) fn outcome(&self, batch: &Batch<'_>) -> TransactionOutcome {
+        if self.unreadable.iter().any(|unreadable| unreadable.contains(&batch.base_offset())) {
+            return TransactionOutcome::Unknown;
         }
-        self.span_of(batch).map_or(Outcome::Committed, |span| span.outcome)
+        self.span_of(batch).map_or(TransactionOutcome::Committed, |span| span.outcome)
     }
 
     /// Returns how compaction must treat a transactional data batch.
-    pub(in crate::log) fn fate(&self, batch: &Batch<'_>) -> Fate {
+    pub(in crate::log) fn disposition(&self, batch: &Batch<'_>) -> BatchDisposition {
         match self.outcome(batch) {
-            Outcome::Committed => Fate::Counts,
-            Outcome::NotCommitted if self.span_of(batch).is_some_and(|span| span.last < Offset::MAX) => Fate::Aborted,
-            Outcome::NotCommitted | Outcome::Unknown => Fate::Undecided,
+            TransactionOutcome::Committed => BatchDisposition::Committed,
+            TransactionOutcome::NotCommitted if self.span_of(batch).is_some_and(|span| span.last < Offset::MAX) => {
+                BatchDisposition::Aborted
+            }
+            TransactionOutcome::NotCommitted | TransactionOutcome::Unknown => BatchDisposition::Undecided,
         }
     }
 
     /// Returns the uncommitted transaction that contains `batch`, if any.
-    fn span_of(&self, batch: &Batch<'_>) -> Option<&Span> {
+    fn span_of(&self, batch: &Batch<'_>) -> Option<&TransactionSpan> {
         let (producer_id, offset) = (batch.producer_id()?, batch.base_offset());
-        let behind = self.spans.partition_point(|span| (span.producer_id, span.first) <= (producer_id, offset));
-        let span = self.spans.get(behind.checked_sub(1)?)?;
+        let index = self.spans.partition_point(|span| (span.producer_id, span.first) <= (producer_id, offset));
+        let span = self.spans.get(index.checked_sub(1)?)?;
         (span.producer_id == producer_id && offset <= span.last).then_some(span)
     }
 }
@@ -122,10 +124,10 @@ impl Fetched {
         if let Some(transactions) = &self.transactions {
             // Omit a transaction whose marker compaction has emptied, or the reader would also skip the producer's
             // later transactions.
-            let is_left =
+            let is_relevant =
                 |batch: &Batch<'_>| batch.is_transactional() && (!batch.is_control() || 0 < batch.record_count());
-            let spans = self.raw_batches().filter(is_left).filter_map(|batch| transactions.span_of(&batch));
-            let spans = spans.filter(|span| span.outcome == Outcome::NotCommitted);
+            let spans = self.raw_batches().filter(is_relevant).filter_map(|batch| transactions.span_of(&batch));
+            let spans = spans.filter(|span| span.outcome == TransactionOutcome::NotCommitted);
             aborted.extend(spans.map(|span| (span.producer_id, span.first)));
         }
         aborted.into_iter().map(|(producer_id, first_offset)| AbortedTransaction { producer_id, first_offset })
@@ -139,13 +141,13 @@ impl Fetched {
     /// `CorruptRecord` if the very first batch has an unknown outcome.
     #[cfg(feature = "server")]
     pub(crate) fn decided_len(&self) -> Result<usize> {
-        if let Some(transactions) = self.transactions.as_deref().filter(|list| !list.unseen.is_empty()) {
+        if let Some(transactions) = self.transactions.as_deref().filter(|list| !list.unreadable.is_empty()) {
             let mut len = 0;
             for batch in self.raw_batches() {
                 match crate::log::decode::batch_check::outcome(Some(transactions), &batch) {
-                    Outcome::Unknown if len == 0 => return self.decode(false).map(|_| 0), // builds the error
-                    Outcome::Unknown => return Ok(len),
-                    Outcome::Committed | Outcome::NotCommitted => len += batch.size(),
+                    TransactionOutcome::Unknown if len == 0 => return self.decode(false).map(|_| 0), // builds the error
+                    TransactionOutcome::Unknown => return Ok(len),
+                    TransactionOutcome::Committed | TransactionOutcome::NotCommitted => len += batch.size(),
                 }
             }
         }
@@ -165,7 +167,7 @@ impl Fetched {
 
 /// An incremental scan of a log's batch headers that tracks transactions.
 #[derive(Debug, Default)]
-struct Walk {
+struct TransactionScan {
     /// The offset below which there may be offset gaps.
     gaps_below: Offset,
     /// All offsets below this one have been scanned.
@@ -173,45 +175,47 @@ struct Walk {
     /// The first offset of each producer's open transaction.
     open: HashMap<i64, Offset>,
     /// The transactions that were aborted or have an unknown outcome, ordered by their last offset.
-    ended: VecDeque<Span>,
+    ended: VecDeque<TransactionSpan>,
     /// The largest offset span of any transaction in `ended`, which bounds range searches.
-    longest: Offset,
+    longest_span: Offset,
     /// The offset ranges that the scan could not read.
-    unseen: Vec<Range<Offset>>,
+    unreadable: Vec<Range<Offset>>,
 }
 
-impl Walk {
+impl TransactionScan {
     /// Continues the scan to the high watermark of `view`, which must not be older than in the previous call. `damaged`
     /// lists the unreadable ranges. An I/O error is returned with the segment that caused it.
     fn catch_up(
         &mut self,
-        view: &View,
+        view: &SegmentList,
         gaps_below: Offset,
         damaged: &[DamagedRange],
     ) -> std::result::Result<(), (Arc<Segment>, io::Error)> {
-        let first_base = view.segments().first().map_or(0, |segment| segment.base());
+        let first_base = view.segments().first().map_or(0, |scan_segment| scan_segment.base());
         let (last_base, last_end) = view.high_watermark();
         let is_overtaken = self.end < gaps_below && self.gaps_below < Offset::MAX && self.end < last_end.offset;
         if self.end < first_base || (is_overtaken && !self.open.is_empty()) {
-            *self = Walk { end: first_base, ..Walk::default() }; // unscanned markers may have been removed
+            *self = TransactionScan { end: first_base, ..TransactionScan::default() }; // unscanned markers may have been removed
         }
         self.gaps_below = gaps_below;
         self.ended.drain(..self.ended.partition_point(|span| span.last < first_base));
         let mut segments = view.segments_from(self.end).iter().peekable();
-        while let Some(segment) = segments.next().filter(|segment| segment.base() <= last_base) {
-            let is_last = segment.base() == last_base;
-            let end = if is_last { last_end } else { segment.visible() };
+        while let Some(scan_segment) = segments.next().filter(|scan_segment| scan_segment.base() <= last_base) {
+            let is_last = scan_segment.base() == last_base;
+            let end = if is_last { last_end } else { scan_segment.visible() };
             let next_base = segments.peek().map(|next| next.base()).filter(|_| !is_last);
             let to = next_base.unwrap_or(end.offset);
             if to <= self.end {
                 continue;
             }
-            let walked = segment.reader().and_then(|reader| self.segment(&reader, segment.base(), end, next_base));
-            if let Some(offset) = walked.map_err(|error| (Arc::clone(segment), error))? {
+            let scanned = scan_segment
+                .reader()
+                .and_then(|reader| self.scan_segment(&reader, scan_segment.base(), end, next_base));
+            if let Some(offset) = scanned.map_err(|error| (Arc::clone(scan_segment), error))? {
                 self.skip(offset..to);
             }
             // In the segment list, a damaged segment ends where its damage starts.
-            let to_next = segment.base()..next_base.unwrap_or(Offset::MAX);
+            let to_next = scan_segment.base()..next_base.unwrap_or(Offset::MAX);
             let unread = damaged.iter().filter(|damaged| to_next.contains(&damaged.from));
             for damaged in unread {
                 self.skip(damaged.from..damaged.to);
@@ -223,32 +227,33 @@ impl Walk {
 
     /// Returns the first offset of the oldest open transaction, ignoring imported ones that will never end.
     fn first_open(&self, log: &Log) -> Option<Offset> {
-        self.open.values().copied().filter(|first| log.is_written_here(*first)).min()
+        self.open.values().copied().filter(|first| log.is_local_transaction(*first)).min()
     }
 
     /// Returns the uncommitted transactions that overlap `offsets`, or `None` if everything is committed.
-    fn within(&self, offsets: Range<Offset>) -> Option<Transactions> {
+    fn within(&self, offsets: Range<Offset>) -> Option<UncommittedTransactions> {
         let ended = self.ended.range(self.ended.partition_point(|span| span.last < offsets.start)..).copied();
-        let ended = ended.take_while(|span| span.last.saturating_sub(self.longest) < offsets.end);
-        let (last, outcome) = (Offset::MAX, Outcome::NotCommitted);
-        let open = self.open.iter().map(|(&producer_id, &first)| Span { producer_id, first, last, outcome });
+        let ended = ended.take_while(|span| span.last.saturating_sub(self.longest_span) < offsets.end);
+        let (last, outcome) = (Offset::MAX, TransactionOutcome::NotCommitted);
+        let open = self.open.iter().map(|(&producer_id, &first)| TransactionSpan { producer_id, first, last, outcome });
         let mut spans: Vec<_> = ended.chain(open).filter(|span| span.first < offsets.end).collect();
         spans.sort_unstable_by_key(|span| (span.producer_id, span.first));
-        (!spans.is_empty() || !self.unseen.is_empty()).then(|| Transactions { spans, unseen: self.unseen.clone() })
+        (!spans.is_empty() || !self.unreadable.is_empty())
+            .then(|| UncommittedTransactions { spans, unreadable: self.unreadable.clone() })
     }
 
     /// Scans the rest of one segment. If the data up to the next segment is damaged or missing, returns the first
     /// affected offset.
-    fn segment(
+    fn scan_segment(
         &mut self,
-        segment: &SegmentReader,
+        scan_segment: &SegmentReader,
         base: Offset,
-        end: End,
+        end: SegmentEnd,
         next_base: Option<Offset>,
     ) -> io::Result<Option<Offset>> {
-        let (mut file_pos, mut expected, mut headers) = (0, base.max(self.end), segment.headers(end));
+        let (mut file_pos, mut expected, mut headers) = (0, base.max(self.end), scan_segment.headers(end));
         if base < expected {
-            file_pos = match segment.find(expected, end) {
+            file_pos = match scan_segment.find(expected, end) {
                 Ok(found) => found.map_or(end.file_pos, |(file_pos, _)| file_pos),
                 Err(ReadFailure::Damage(_)) => return Ok(Some(expected)),
                 Err(ReadFailure::Io(error)) => return Err(error),
@@ -265,13 +270,13 @@ impl Walk {
                 return Ok(Some(expected));
             }
             if batch.is_transactional() && batch.is_control() {
-                let bytes = segment.batch_bytes(file_pos, batch)?;
+                let bytes = scan_segment.batch_bytes(file_pos, batch)?;
                 let marker = Batch::first(&bytes).ok().flatten();
-                if marker.is_none_or(|marker| self.note_marker(&marker).is_err()) {
+                if marker.is_none_or(|marker| self.record_marker(&marker).is_err()) {
                     return Ok(Some(expected));
                 }
             } else if batch.is_transactional() {
-                self.note(batch);
+                self.record_batch(batch);
             }
             file_pos += batch.size() as FilePos;
             expected = batch.next_offset();
@@ -282,14 +287,14 @@ impl Walk {
     }
 
     /// Records a transactional data batch, which opens a transaction unless its producer already has one.
-    fn note(&mut self, batch: &BatchHeader) {
+    fn record_batch(&mut self, batch: &BatchHeader) {
         if let Some(producer_id) = batch.producer_id() {
             self.open.entry(producer_id).or_insert(batch.base_offset());
         }
     }
 
     /// Records a control batch, which ends its producer's transaction.
-    fn note_marker(&mut self, batch: &Batch<'_>) -> std::result::Result<(), Malformed> {
+    fn record_marker(&mut self, batch: &Batch<'_>) -> std::result::Result<(), Malformed> {
         let Some(producer_id) = batch.producer_id() else { return Ok(()) };
         let marker = read_marker(batch)?;
         if matches!(marker, Some(ControlType::Other(_))) {
@@ -299,21 +304,26 @@ impl Walk {
         let first = self.open.remove(&producer_id);
         if let (Some(first), Some(ControlType::Abort)) = (first, marker) {
             let last = batch.last_offset();
-            self.note_ended(Span { producer_id, first, last, outcome: Outcome::NotCommitted });
+            self.record_ended(TransactionSpan { producer_id, first, last, outcome: TransactionOutcome::NotCommitted });
         }
         Ok(())
     }
 
     /// Skips an unreadable range. Every open transaction may have ended within it, so its outcome becomes unknown.
-    fn skip(&mut self, unseen: Range<Offset>) {
+    fn skip(&mut self, unreadable: Range<Offset>) {
         for (producer_id, first) in std::mem::take(&mut self.open) {
-            self.note_ended(Span { producer_id, first, last: unseen.start, outcome: Outcome::Unknown });
+            self.record_ended(TransactionSpan {
+                producer_id,
+                first,
+                last: unreadable.start,
+                outcome: TransactionOutcome::Unknown,
+            });
         }
-        self.unseen.push(unseen);
+        self.unreadable.push(unreadable);
     }
 
-    fn note_ended(&mut self, span: Span) {
-        self.longest = self.longest.max(span.last.saturating_sub(span.first));
+    fn record_ended(&mut self, span: TransactionSpan) {
+        self.longest_span = self.longest_span.max(span.last.saturating_sub(span.first));
         self.ended.push_back(span);
     }
 }
@@ -332,61 +342,66 @@ pub(in crate::log) fn read_marker(batch: &Batch<'_>) -> std::result::Result<Opti
 
 /// The lazily built list of a log's uncommitted transactions.
 #[derive(Debug, Default)]
-pub(in crate::log) struct TransactionList {
+pub(in crate::log) struct TransactionTracker {
     /// Whether the scan has started. Set once. A reader that sees a stale `false` checks its own batches for
     /// transactions instead.
-    is_made: AtomicBool,
-    walk: Mutex<Walk>,
+    is_scan_started: AtomicBool,
+    scan: Mutex<TransactionScan>,
 }
 
-impl TransactionList {
-    pub(in crate::log) fn is_made(&self) -> bool {
-        self.is_made.load(Ordering::Relaxed)
+impl TransactionTracker {
+    pub(in crate::log) fn is_scan_started(&self) -> bool {
+        self.is_scan_started.load(Ordering::Relaxed)
     }
 
     /// Restarts the scan if compaction has removed aborted transactions below `end`. Otherwise a log whose start offset
     /// never advances would keep them in memory forever.
-    pub(in crate::log) fn forget_cleaned(&self, end: Offset) {
-        let mut walk = self.walk.lock();
-        if walk.ended.front().is_some_and(|span| span.last < end) {
-            *walk = Walk::default();
+    pub(in crate::log) fn on_compacted(&self, end: Offset) {
+        let mut scan = self.scan.lock();
+        if scan.ended.front().is_some_and(|span| span.last < end) {
+            *scan = TransactionScan::default();
         }
     }
 
     /// Scans the log, and returns the first offset of the oldest open transaction that was not imported.
     pub(in crate::log) fn first_open(&self, log: &Log) -> Result<Option<Offset>> {
-        self.walked(log, |walk, _| walk.first_open(log))
+        self.with_scan(log, |scan, _| scan.first_open(log))
     }
 
     /// Attaches the uncommitted transactions to `fetched`, and lowers its last stable offset to the oldest open
     /// transaction. Returns `None` if `view` is outdated, because the list does not cover deleted segments.
     #[inline]
-    pub(in crate::log) fn annotate(&self, log: &Log, mut fetched: Fetched, view: &View) -> Result<Option<Fetched>> {
-        self.walked(log, |walk, walked| {
-            fetched.transactions = walk.within(fetched.offset()..fetched.next_offset()).map(Arc::new);
-            if let Some(first) = walk.first_open(log) {
+    pub(in crate::log) fn annotate(
+        &self,
+        log: &Log,
+        mut fetched: Fetched,
+        view: &SegmentList,
+    ) -> Result<Option<Fetched>> {
+        self.with_scan(log, |scan, scanned_view| {
+            fetched.transactions = scan.within(fetched.offset()..fetched.next_offset()).map(Arc::new);
+            if let Some(first) = scan.first_open(log) {
                 fetched.last_stable = fetched.last_stable.min(first).max(fetched.log_start());
             }
-            std::ptr::eq(view, walked).then_some(fetched)
+            std::ptr::eq(view, scanned_view).then_some(fetched)
         })
     }
 
     /// Returns how compaction must treat a batch, based on the outcome of its transaction.
-    pub(in crate::log) fn fate(&self, log: &Log, batch: &Batch<'_>) -> Result<Fate> {
+    pub(in crate::log) fn disposition(&self, log: &Log, batch: &Batch<'_>) -> Result<BatchDisposition> {
         if !batch.is_transactional() {
-            return Ok(Fate::Counts);
+            return Ok(BatchDisposition::Committed);
         }
-        let list = self.walked(log, |walk, _| walk.within(batch.base_offset()..batch.next_offset()))?;
-        Ok(list.map_or(Fate::Counts, |list| list.fate(batch)))
+        let list = self.with_scan(log, |scan, _| scan.within(batch.base_offset()..batch.next_offset()))?;
+        Ok(list.map_or(BatchDisposition::Committed, |list| list.disposition(batch)))
     }
 
     /// Advances the scan to the high watermark, and calls `inspect` with it and with the segment list that it used.
-    fn walked<T>(&self, log: &Log, look: impl FnOnce(&Walk, &View) -> T) -> Result<T> {
-        let mut walk = self.walk.lock();
-        self.is_made.store(true, Ordering::Relaxed);
+    fn with_scan<T>(&self, log: &Log, inspect: impl FnOnce(&TransactionScan, &SegmentList) -> T) -> Result<T> {
+        let mut scan = self.scan.lock();
+        self.is_scan_started.store(true, Ordering::Relaxed);
         let view = log.view.load_full();
-        walk.catch_up(&view, log.gaps_below(), log.view.damaged())
-            .map_err(|(segment, error)| log.unreadable(&segment, 0, Unreadable::Io(error)))?;
-        Ok(look(&walk, &view))
+        scan.catch_up(&view, log.gaps_below(), log.view.damaged())
+            .map_err(|(segment, error)| log.read_error(&segment, 0, SegmentReadError::Io(error)))?;
+        Ok(inspect(&scan, &view))
     }
 }

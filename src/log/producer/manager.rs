@@ -32,12 +32,12 @@ use foldhash::fast::RandomState;
 
 use super::aborted_txns::read_marker;
 use super::snapshot::{encode_snapshot, parse_snapshot, snapshot_name, snapshot_offset};
-pub(in crate::log) use super::state::LastOfProducer;
-use super::state::{Check, ProducerBatch, ProducerState, ProducerStates};
+pub(in crate::log) use super::state::LastProducerBatch;
+use super::state::{ProducerBatch, ProducerState, ProducerStates, SequenceCheck};
 use crate::error::{Error, Result};
-use crate::log::flush::seal::Seal;
-use crate::log::log::{Log, LogPlace};
-use crate::log::view::View;
+use crate::log::flush::seal::SealScope;
+use crate::log::log::{Log, LogContext};
+use crate::log::view::SegmentList;
 use crate::record::{Batch, BatchHeader, ControlType, EndTransaction, RecordIter};
 use crate::segment::{ReadFailure, Segment, SegmentReader};
 use crate::sync::Arc;
@@ -49,60 +49,67 @@ const SNAPSHOT_LEN_MAX: u64 = 1 << 31;
 
 /// The producer state of a log and the list of its snapshots. Protected by the writer lock.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Producers {
+pub(in crate::log) struct ProducerStateManager {
     /// The state of each producer, or `None` until it is first needed.
     states: Option<ProducerStates>,
     /// Offsets of the snapshot files in the directory, in ascending order.
-    files: Vec<Offset>,
+    snapshot_offsets: Vec<Offset>,
     /// Whether the log may have producers even if there is no snapshot, so that it must be replayed.
-    may_be_lost: bool,
+    needs_replay: bool,
     /// The offset and the state at the last roll, until they have been written as a snapshot.
-    rolled: Option<(Offset, ProducerStates)>,
+    pending_snapshot: Option<(Offset, ProducerStates)>,
 }
 
-impl Producers {
+impl ProducerStateManager {
     /// Creates the producer state of a log without records.
-    pub(in crate::log) fn none() -> Self {
-        Producers { states: Some(ProducerStates::default()), ..Producers::default() }
+    pub(in crate::log) fn empty() -> Self {
+        ProducerStateManager { states: Some(ProducerStates::default()), ..ProducerStateManager::default() }
     }
 
     /// Creates the unloaded state of a log with snapshots at the offsets `snapshot_offsets`. `is_closed` is whether the
     /// log was closed cleanly and matches its checkpoint.
-    pub(in crate::log) fn unknown(mut files: Vec<Offset>, is_closed: bool) -> Self {
-        files.sort_unstable();
-        Producers { files, may_be_lost: !is_closed, ..Producers::default() }
+    pub(in crate::log) fn unloaded(mut snapshot_offsets: Vec<Offset>, is_closed: bool) -> Self {
+        snapshot_offsets.sort_unstable();
+        ProducerStateManager { snapshot_offsets, needs_replay: !is_closed, ..ProducerStateManager::default() }
     }
 
     /// Updates the state after `batch` has been appended.
-    pub(in crate::log) fn note(&mut self, batch: &Batch<'_>, now: Timestamp) {
+    pub(in crate::log) fn on_append(&mut self, batch: &Batch<'_>, now: Timestamp) {
         match &mut self.states {
-            Some(states) if batch.is_control() => note_marker(states, batch, now),
-            Some(states) => states.note(batch, now),
+            Some(states) if batch.is_control() => apply_marker(states, batch, now),
+            Some(states) => states.record_append(batch, now),
             None => {}
         }
     }
 
     /// Returns the state of the batch's producer, if the batch has exactly the next expected sequence number.
     #[inline]
-    pub(in crate::log) fn expecting(&mut self, batch: &BatchHeader) -> Option<&mut ProducerState> {
-        self.states.as_mut()?.expecting(batch)
+    pub(in crate::log) fn state_if_in_sequence(&mut self, batch: &BatchHeader) -> Option<&mut ProducerState> {
+        self.states.as_mut()?.state_if_in_sequence(batch)
     }
 
     /// Copies the state when a new segment starts at `base`, for a later snapshot.
-    pub(in crate::log) fn note_roll(&mut self, base: Offset) {
-        if let Some(states) = self.states.as_ref().filter(|states| !states.is_empty() || !self.files.is_empty()) {
-            self.rolled = Some((base, states.clone()));
+    pub(in crate::log) fn on_roll(&mut self, base: Offset) {
+        if let Some(states) =
+            self.states.as_ref().filter(|states| !states.is_empty() || !self.snapshot_offsets.is_empty())
+        {
+            self.pending_snapshot = Some((base, states.clone()));
         }
     }
 
     /// Returns the offset and content of the snapshot to write when a log with offsets `first_base..end` is closed, if
     /// one is needed.
-    fn at_close(&mut self, first_base: Offset, end: Offset) -> Option<(Offset, Vec<u8>)> {
-        self.rolled = None;
+    fn snapshot_at_close(&mut self, first_base: Offset, end: Offset) -> Option<(Offset, Vec<u8>)> {
+        self.pending_snapshot = None;
         match &self.states {
-            Some(states) if self.files.last() == Some(&end) || (states.is_empty() && self.files.is_empty()) => None,
+            Some(states)
+                if self.snapshot_offsets.last() == Some(&end)
+                    || (states.is_empty() && self.snapshot_offsets.is_empty()) =>
+            {
+                None
+            }
             Some(states) => Some((end, encode_snapshot(states))),
-            None if self.may_be_lost && self.files.is_empty() && first_base < end => {
+            None if self.needs_replay && self.snapshot_offsets.is_empty() && first_base < end => {
                 Some((first_base, encode_snapshot(&ProducerStates::default())))
             }
             None => None,
@@ -123,7 +130,7 @@ impl Producers {
         now: Timestamp,
     ) -> Result<Option<ProducerBatch>> {
         let has_id = batch.producer_id().is_some();
-        if self.states.is_none() && (has_id || !self.files.is_empty()) {
+        if self.states.is_none() && (has_id || !self.snapshot_offsets.is_empty()) {
             match self.load_producers(log, now) {
                 Err(error) if has_id => return Err(error),
                 _ => {} // the next append that needs the state tries again
@@ -131,11 +138,11 @@ impl Producers {
         }
         let Some(states) = self.states.as_ref().filter(|_| has_id) else { return Ok(None) };
         match states.check(batch) {
-            Check::Append => Ok(None),
+            SequenceCheck::Append => Ok(None),
             // Transactional offset commits, which the broker writes for a producer, have no sequence numbers.
-            _ if batch.is_transactional() && log.place.uses_reserve => Ok(None),
-            Check::Duplicate(original) => Ok(Some(original)),
-            Check::Refuse(kind) => Err(Error::new(kind).in_partition(log.partition())),
+            _ if batch.is_transactional() && log.context.uses_reserve => Ok(None),
+            SequenceCheck::Duplicate(original) => Ok(Some(original)),
+            SequenceCheck::Reject(kind) => Err(Error::new(kind).in_partition(log.partition())),
         }
     }
 
@@ -146,32 +153,32 @@ impl Producers {
         let view = log.view.load_full();
         let first_base = view.segments().first().map_or(0, |first| first.base());
         let mut found = None;
-        while let Some(offset) = self.files.last().copied().filter(|_| found.is_none()) {
+        while let Some(offset) = self.snapshot_offsets.last().copied().filter(|_| found.is_none()) {
             if offset < first_base {
                 break;
             }
             let read =
-                log.place.read_snapshot(offset, now)?.and_then(|states| match contradicts_log(&states, &view) {
+                log.context.read_snapshot(offset, now)?.and_then(|states| match contradicts_log(&states, &view) {
                     true => Err("its newest batch differs from the one in the log, so it belongs to another partition"
                         .to_owned()),
                     false => Ok(states),
                 });
             match read {
                 Ok(states) => found = Some((offset, states)),
-                Err(why) => {
+                Err(reason) => {
                     tracing::warn!(
-                        "{}: ignoring the invalid producer snapshot at offset {offset}: {why}",
+                        "{}: ignoring the invalid producer snapshot at offset {offset}: {reason}",
                         log.partition()
                     );
-                    let _ = log.place.remove_snapshot(offset); // on failure it is still ignored while the log is open
-                    self.files.pop();
-                    self.may_be_lost = true;
+                    let _ = log.context.remove_snapshot(offset); // on failure it is still ignored while the log is open
+                    self.snapshot_offsets.pop();
+                    self.needs_replay = true;
                 }
             }
         }
         let (from, mut states) = match found {
             Some(found) => found,
-            None if self.may_be_lost => (first_base, ProducerStates::default()),
+            None if self.needs_replay => (first_base, ProducerStates::default()),
             None => (Offset::MAX, ProducerStates::default()),
         };
         replay_producers(log, &view, from, &mut states, now)?;
@@ -181,7 +188,7 @@ impl Producers {
 
     /// Preserves the producer state before the segments and snapshots below `first_base` are deleted. `end` is the log
     /// end offset. Returns whether a new snapshot must be written. The caller holds the writer lock.
-    pub(in crate::log) fn keep_producers(
+    pub(in crate::log) fn preserve_before_deletion(
         &mut self,
         log: &Log,
         first_base: Offset,
@@ -189,30 +196,31 @@ impl Producers {
         now: Timestamp,
     ) -> bool {
         // Without a snapshot, the state may exist only in the batches.
-        let goes = self.files.first().map_or(self.may_be_lost, |offset| *offset < first_base);
-        if self.states.is_none() && goes && self.load_producers(log, now).is_err() {
+        let is_affected = self.snapshot_offsets.first().map_or(self.needs_replay, |offset| *offset < first_base);
+        if self.states.is_none() && is_affected && self.load_producers(log, now).is_err() {
             return false;
         }
-        let stays = self.rolled.is_some() || self.files.last().is_some_and(|offset| first_base <= *offset);
+        let has_later_snapshot =
+            self.pending_snapshot.is_some() || self.snapshot_offsets.last().is_some_and(|offset| first_base <= *offset);
         match &self.states {
-            Some(states) if !stays && (!states.is_empty() || !self.files.is_empty()) => {
-                self.rolled = Some((end, states.clone()));
+            Some(states) if !has_later_snapshot && (!states.is_empty() || !self.snapshot_offsets.is_empty()) => {
+                self.pending_snapshot = Some((end, states.clone()));
                 true
             }
             _ => false,
         }
     }
 
-    fn look_at_producers<T: Default>(
+    fn with_loaded_states<T: Default>(
         &mut self,
         log: &Log,
         now: Timestamp,
-        look: impl FnOnce(&ProducerStates) -> T,
+        inspect: impl FnOnce(&ProducerStates) -> T,
     ) -> Result<T> {
-        if self.states.is_none() && (!self.files.is_empty() || self.may_be_lost) {
+        if self.states.is_none() && (!self.snapshot_offsets.is_empty() || self.needs_replay) {
             self.load_producers(log, now)?;
         }
-        Ok(self.states.as_ref().map(look).unwrap_or_default())
+        Ok(self.states.as_ref().map(inspect).unwrap_or_default())
     }
 
     /// Returns the producer state as the entries that a snapshot would contain.
@@ -227,25 +235,27 @@ impl Producers {
 
     /// Returns the newest snapshot within the offsets `first_base..=end` of a backup, and whether the backup needs a
     /// snapshot.
-    pub(in crate::log) fn snapshot_of_copy(&self, first_base: Offset, end: Offset) -> (Option<Offset>, bool) {
-        let Producers { states, files, may_be_lost, .. } = self;
-        let fits = files.iter().copied().filter(|offset| first_base <= *offset && *offset <= end);
-        let has_some = states.as_ref().map_or(*may_be_lost, |states| !states.is_empty());
-        (fits.max(), has_some || !files.is_empty())
+    pub(in crate::log) fn snapshot_for_backup(&self, first_base: Offset, end: Offset) -> (Option<Offset>, bool) {
+        let ProducerStateManager { states, snapshot_offsets, needs_replay, .. } = self;
+        let fits = snapshot_offsets.iter().copied().filter(|offset| first_base <= *offset && *offset <= end);
+        let has_some = states.as_ref().map_or(*needs_replay, |states| !states.is_empty());
+        (fits.max(), has_some || !snapshot_offsets.is_empty())
     }
 
     /// Returns the last batch of every known producer.
-    pub(in crate::log) fn last_of_producers(
+    pub(in crate::log) fn last_batches(
         &mut self,
         log: &Log,
         now: Timestamp,
-    ) -> Result<HashMap<i64, LastOfProducer, RandomState>> {
-        self.look_at_producers(log, now, ProducerStates::last_of_each)
+    ) -> Result<HashMap<i64, LastProducerBatch, RandomState>> {
+        self.with_loaded_states(log, now, ProducerStates::last_batches)
     }
 
     /// Returns the state of every known producer, sorted by producer id.
     pub(in crate::log) fn producers(&mut self, log: &Log, now: Timestamp) -> Result<Vec<(i64, ProducerState)>> {
-        self.look_at_producers(log, now, |states| states.sorted().into_iter().map(|(id, state)| (id, *state)).collect())
+        self.with_loaded_states(log, now, |states| {
+            states.sorted().into_iter().map(|(id, state)| (id, *state)).collect()
+        })
     }
 
     /// Drops the producers that have been idle for at least `limit` milliseconds, and returns their number.
@@ -258,11 +268,11 @@ impl Producers {
 }
 
 /// Returns the offsets of the snapshot files among the file names of a partition's directory.
-pub(in crate::log) fn snapshots(names: &[String]) -> Vec<Offset> {
+pub(in crate::log) fn list_snapshots(names: &[String]) -> Vec<Offset> {
     names.iter().filter_map(|name| snapshot_offset(name)).collect()
 }
 
-impl LogPlace {
+impl LogContext {
     /// Deletes the snapshot at `offset`. A missing file is not an error.
     pub(in crate::log) fn remove_snapshot(&self, offset: Offset) -> io::Result<()> {
         match self.disk.remove_file(&self.dir.join(snapshot_name(offset))) {
@@ -292,37 +302,43 @@ impl LogPlace {
     /// A retriable I/O error, such as a lack of file descriptors, which says nothing about the snapshot.
     fn read_snapshot(&self, offset: Offset, now: Timestamp) -> Result<std::result::Result<ProducerStates, String>> {
         match self.snapshot_bytes(offset) {
-            Ok(bytes) => Ok(parsed(&bytes, offset, now)),
+            Ok(bytes) => Ok(parse_states(&bytes, offset, now)),
             Err(error) => {
-                let why = error.to_string();
+                let reason = error.to_string();
                 let path = self.dir.join(snapshot_name(offset));
                 let error = Error::io("read the producer snapshot", &path, error).in_partition(&self.partition);
-                if error.is_retriable() { Err(error) } else { Ok(Err(why)) }
+                if error.is_retriable() { Err(error) } else { Ok(Err(reason)) }
             }
         }
     }
 }
 
 /// Parses the content of the snapshot at `offset`, or describes why it is invalid.
-fn parsed(bytes: &[u8], offset: Offset, now: Timestamp) -> std::result::Result<ProducerStates, String> {
+fn parse_states(bytes: &[u8], offset: Offset, now: Timestamp) -> std::result::Result<ProducerStates, String> {
     let mut states = ProducerStates::default();
     for mut entry in parse_snapshot(bytes)? {
         if entry.state.batches().iter().any(|batch| offset < batch.end()) {
             return Err("it contains batches after its own offset".to_owned());
         }
-        entry.state.seen = entry.state.seen.min(now); // so that it still expires if the clock went back
+        entry.state.last_append_time = entry.state.last_append_time.min(now); // so that it still expires if the clock went back
         states.restore(entry.producer_id, entry.state);
     }
     Ok(states)
 }
 
 /// Applies the batches from offset `from` on to `states`. Damage skips the rest of its segment, but not later segments.
-fn replay_producers(log: &Log, view: &View, from: Offset, states: &mut ProducerStates, now: Timestamp) -> Result<()> {
+fn replay_producers(
+    log: &Log,
+    view: &SegmentList,
+    from: Offset,
+    states: &mut ProducerStates,
+    now: Timestamp,
+) -> Result<()> {
     for segment in view.segments_from(from).iter().filter(|segment| from < segment.written().offset) {
-        let refused = |error| Error::io("read the segment", &segment.path(), error).in_partition(log.partition());
+        let io_error = |error| Error::io("read the segment", &segment.path(), error).in_partition(log.partition());
         match replay_segment(segment, from, states, now) {
             Ok(()) => {}
-            Err(ReadFailure::Io(error)) => return Err(refused(error)),
+            Err(ReadFailure::Io(error)) => return Err(io_error(error)),
             Err(ReadFailure::Damage(damage)) => tracing::warn!(
                 "{}: the state of producers that wrote to {} after byte {} may be lost, because the segment is \
                  damaged there",
@@ -337,37 +353,37 @@ fn replay_producers(log: &Log, view: &View, from: Offset, states: &mut ProducerS
 
 /// Deletes the snapshots below `first_base`, the base offset of the first segment.
 pub(in crate::log) fn remove_snapshots_below(log: &Log, first_base: Offset) {
-    let gone: Vec<_> = {
+    let obsolete: Vec<_> = {
         let mut writer = log.writer.lock();
-        writer.producers().files.extract_if(.., |offset| *offset < first_base).collect()
+        writer.producers().snapshot_offsets.extract_if(.., |offset| *offset < first_base).collect()
     };
-    for offset in gone {
-        let _ = log.place.remove_snapshot(offset); // on failure it is ignored, and deleted by the next open
+    for offset in obsolete {
+        let _ = log.context.remove_snapshot(offset); // on failure it is ignored, and deleted by the next open
     }
 }
 
 /// Writes a producer snapshot: of the current state if the log is being closed, otherwise of the state at the last
 /// roll. The caller holds the `sealing` lock. A failure is only logged.
-pub(in crate::log) fn write_snapshot(log: &Log, which: Seal) {
+pub(in crate::log) fn write_snapshot(log: &Log, scope: SealScope) {
     let view = log.view.load_full();
     let first_base = view.segments().first().map_or(0, |first| first.base());
     let snapshot = {
         let mut writer = log.writer.lock();
-        match which {
-            Seal::All => {
+        match scope {
+            SealScope::All => {
                 let end = writer.end().offset;
-                writer.producers().at_close(first_base, end)
+                writer.producers().snapshot_at_close(first_base, end)
             }
             _ => None,
         }
-        .map_or_else(|| writer.producers().rolled.take().map(Err), |closing| Some(Ok(closing)))
+        .map_or_else(|| writer.producers().pending_snapshot.take().map(Err), |closing| Some(Ok(closing)))
     };
     let Some(snapshot) = snapshot else { return };
     let (offset, content) = snapshot.unwrap_or_else(|(offset, states)| (offset, encode_snapshot(&states)));
-    let path = log.place.dir.join(snapshot_name(offset));
-    let disk = &log.place.disk;
+    let path = log.context.dir.join(snapshot_name(offset));
+    let disk = &log.context.disk;
     let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
-    let written = log.place.reserve.with_half_io(write); // the batches that it covers may be deleted next
+    let written = log.context.reserve.with_half_io(write); // the batches that it covers may be deleted next
     if let Err(error) = written {
         tracing::warn!("{}: cannot write the producer snapshot at offset {offset}: {error}", log.partition());
         let _ = disk.remove_file(&path);
@@ -375,22 +391,22 @@ pub(in crate::log) fn write_snapshot(log: &Log, which: Seal) {
     }
     let bases = view.segments().iter().rev().take(2).map(|segment| segment.base());
     let kept: Vec<_> = bases.chain([offset]).collect();
-    let gone: Vec<_> = {
+    let obsolete: Vec<_> = {
         let mut writer = log.writer.lock();
-        let files = &mut writer.producers().files;
-        if let Err(at) = files.binary_search(&offset) {
-            files.insert(at, offset);
+        let snapshot_offsets = &mut writer.producers().snapshot_offsets;
+        if let Err(index) = snapshot_offsets.binary_search(&offset) {
+            snapshot_offsets.insert(index, offset);
         }
-        files.extract_if(.., |file| !kept.contains(file)).collect()
+        snapshot_offsets.extract_if(.., |file| !kept.contains(file)).collect()
     };
-    for offset in gone {
-        let _ = log.place.remove_snapshot(offset); // a leftover snapshot is harmless
+    for offset in obsolete {
+        let _ = log.context.remove_snapshot(offset); // a leftover snapshot is harmless
     }
 }
 
 /// Returns whether the log has a different batch at the offset of the newest batch in a snapshot. Such a snapshot could make a new
 /// batch look like a duplicate, which is acknowledged without being written.
-fn contradicts_log(states: &ProducerStates, view: &View) -> bool {
+fn contradicts_log(states: &ProducerStates, view: &SegmentList) -> bool {
     let last_batches = states.sorted().into_iter().filter_map(|(id, state)| Some((id, *state.batches().last()?)));
     let Some((id, newest)) = last_batches.max_by_key(|(_, batch)| batch.last_offset) else { return false };
     let in_log = view.segments_from(newest.last_offset).first().and_then(|segment| {
@@ -441,19 +457,19 @@ fn replay_batch(
         return Ok(());
     }
     if !batch.is_control() {
-        states.note(batch, now);
+        states.record_append(batch, now);
         return Ok(());
     }
     let bytes = reader.batch_bytes(file_pos, batch)?;
     if let Ok(Some(marker)) = Batch::first(&bytes) {
-        note_marker(states, &marker, now);
+        apply_marker(states, &marker, now);
     }
     Ok(())
 }
 
 /// Applies a transaction marker to `states`. Ignores a control batch whose record is missing or is not a commit or
 /// abort marker.
-fn note_marker(states: &mut ProducerStates, marker: &Batch<'_>, now: Timestamp) {
+fn apply_marker(states: &mut ProducerStates, marker: &Batch<'_>, now: Timestamp) {
     if let Some(coordinator_epoch) = coordinator_epoch(marker) {
         states.end_transaction(marker, coordinator_epoch, now);
     }

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use super::aborted_txns::read_marker;
-use super::txn_index::{AbortedEntry, index_aborted};
+use super::txn_index::{TxnIndexEntry, append_txn_index_entry};
 use crate::error::Result;
 use crate::log::log::Log;
 use crate::record::{Batch, ControlType};
@@ -19,16 +19,16 @@ use crate::types::Offset;
 pub(in crate::log) struct OpenTransactions {
     /// The transactions, oldest first. Locked while a transactional batch is written, because a concurrent sync can
     /// make the batch visible at any moment. No other lock of the log is taken while it is held.
-    list: Mutex<Vec<Open>>,
+    list: Mutex<Vec<OpenTransaction>>,
     /// Whether the list may be non-empty. Stored under its lock before the batch is written, and loaded after the high
     /// watermark.
     has_any: AtomicBool,
     /// No batch from this offset on is transactional. Stored and loaded like `has_any`.
-    plain_from: AtomicI64,
+    non_transactional_from: AtomicI64,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenTransaction {
     producer_id: i64,
     first: Offset,
     marker: Option<Offset>,
@@ -40,7 +40,7 @@ impl OpenTransactions {
         OpenTransactions {
             list: Mutex::default(),
             has_any: AtomicBool::new(false),
-            plain_from: AtomicI64::new(log_end),
+            non_transactional_from: AtomicI64::new(log_end),
         }
     }
 
@@ -50,18 +50,18 @@ impl OpenTransactions {
     }
 
     /// Returns whether it is known that no batch from `offset` on is transactional.
-    pub(in crate::log) fn has_had_none_from(&self, offset: Offset) -> bool {
-        self.plain_from.load(Ordering::Acquire) <= offset
+    pub(in crate::log) fn is_non_transactional_from(&self, offset: Offset) -> bool {
+        self.non_transactional_from.load(Ordering::Acquire) <= offset
     }
 
     /// Returns the last stable offset for the given high watermark.
     #[cold]
-    pub(in crate::log) fn stable_below(&self, high_watermark: Offset) -> Offset {
+    pub(in crate::log) fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         if !self.has_any() {
             return high_watermark;
         }
         let mut list = self.list.lock();
-        forget_ended(&mut list, high_watermark);
+        remove_completed(&mut list, high_watermark);
         self.has_any.store(!list.is_empty(), Ordering::Release);
         list.first().map_or(high_watermark, |oldest| oldest.first.min(high_watermark))
     }
@@ -80,16 +80,16 @@ impl OpenTransactions {
         let offset = batch.base_offset();
         let marker = batch.is_control().then(|| read_marker(batch).ok().flatten());
         if marker == Some(Some(ControlType::Abort)) {
-            let entry = aborted(&self.list.lock(), producer_id, offset);
-            index_aborted(&log.place, active.base(), offset, entry);
+            let entry = aborted_index_entry(&self.list.lock(), producer_id, offset);
+            append_txn_index_entry(&log.context, active.base(), offset, entry);
         }
         let mut list = self.list.lock();
-        forget_ended(&mut list, log.high_watermark());
-        self.plain_from.store(Offset::MAX, Ordering::Release);
+        remove_completed(&mut list, log.high_watermark());
+        self.non_transactional_from.store(Offset::MAX, Ordering::Release);
         self.has_any.store(true, Ordering::Release);
         write()?;
         match (list.iter_mut().find(|open| open.producer_id == producer_id && open.marker.is_none()), marker) {
-            (None, None) => list.push(Open { producer_id, first: offset, marker: None }),
+            (None, None) => list.push(OpenTransaction { producer_id, first: offset, marker: None }),
             (Some(open), Some(Some(ControlType::Abort | ControlType::Commit))) => open.marker = Some(offset),
             _ => {}
         }
@@ -99,8 +99,8 @@ impl OpenTransactions {
     /// Registers a transaction that an earlier process left open, so that it holds back readers until it is ended.
     pub(in crate::log) fn resume_transaction(&self, producer_id: i64, first: Offset) {
         let mut list = self.list.lock();
-        let at = list.partition_point(|open| open.first < first);
-        list.insert(at, Open { producer_id, first, marker: None });
+        let index = list.partition_point(|open| open.first < first);
+        list.insert(index, OpenTransaction { producer_id, first, marker: None });
         self.has_any.store(true, Ordering::Release);
     }
 
@@ -113,7 +113,7 @@ impl OpenTransactions {
     /// Returns the producers whose transactions hold back the last stable offset.
     pub(in crate::log) fn unstable_producers(&self, log: &Log) -> Vec<i64> {
         let mut list = self.list.lock();
-        forget_ended(&mut list, log.high_watermark());
+        remove_completed(&mut list, log.high_watermark());
         list.iter().map(|open| open.producer_id).collect()
     }
 
@@ -147,14 +147,14 @@ impl OpenTransactions {
     }
 }
 
-fn forget_ended(list: &mut Vec<Open>, high_watermark: Offset) {
+fn remove_completed(list: &mut Vec<OpenTransaction>, high_watermark: Offset) {
     list.retain(|open| open.marker.is_none_or(|marker| high_watermark <= marker));
 }
 
 /// Returns the transaction index entry for an abort marker, or `None` if the producer has no open transaction.
-fn aborted(list: &[Open], producer_id: i64, marker: Offset) -> Option<AbortedEntry> {
-    let mut going_on = list.iter().filter(|open| open.marker.is_none());
-    let first = going_on.clone().find(|open| open.producer_id == producer_id)?.first;
-    let last_stable = going_on.find(|open| open.producer_id != producer_id).map_or(marker + 1, |other| other.first);
-    Some(AbortedEntry { producer_id, first, last_stable })
+fn aborted_index_entry(list: &[OpenTransaction], producer_id: i64, marker: Offset) -> Option<TxnIndexEntry> {
+    let mut ongoing = list.iter().filter(|open| open.marker.is_none());
+    let first = ongoing.clone().find(|open| open.producer_id == producer_id)?.first;
+    let last_stable = ongoing.find(|open| open.producer_id != producer_id).map_or(marker + 1, |other| other.first);
+    Some(TxnIndexEntry { producer_id, first, last_stable })
 }

@@ -32,7 +32,7 @@ const VERSION: i16 = 1;
 const ENTRY_LEN: usize = 46;
 
 /// The magic bytes that start the second part. The last byte is its version.
-const MARK: [u8; 8] = *b"thalweg\x01";
+const EXTENSION_MAGIC: [u8; 8] = *b"thalweg\x01";
 
 /// Size in bytes of the header: version, checksum and number of producers.
 const HEADER_LEN: usize = 10;
@@ -63,7 +63,8 @@ pub(crate) fn snapshot_offset(name: &str) -> Option<Offset> {
 /// Serializes the producer state as the content of a snapshot file.
 pub(crate) fn encode_snapshot(states: &ProducerStates) -> Vec<u8> {
     let producers = states.sorted();
-    let mut bytes = Vec::with_capacity(HEADER_LEN + MARK.len() + producers.len() * (ENTRY_LEN + 9 + BATCHES_MAX * 24));
+    let mut bytes =
+        Vec::with_capacity(HEADER_LEN + EXTENSION_MAGIC.len() + producers.len() * (ENTRY_LEN + 9 + BATCHES_MAX * 24));
     bytes.extend(VERSION.to_be_bytes());
     bytes.extend([0; 4]);
     bytes.extend(i32::try_from(producers.len()).unwrap_or(i32::MAX).to_be_bytes());
@@ -71,9 +72,9 @@ pub(crate) fn encode_snapshot(states: &ProducerStates) -> Vec<u8> {
     for (id, state) in producers {
         put_entry(&mut bytes, *id, state);
     }
-    bytes.extend(MARK);
+    bytes.extend(EXTENSION_MAGIC);
     for (_, state) in producers {
-        bytes.extend(state.seen.to_be_bytes());
+        bytes.extend(state.last_append_time.to_be_bytes());
         bytes.push(u8::try_from(state.batches().len()).unwrap_or(0)); // at most 5
         for batch in state.batches() {
             bytes.extend(batch.last_sequence.to_be_bytes());
@@ -105,7 +106,7 @@ fn put_entry(bytes: &mut Vec<u8>, producer_id: i64, state: &ProducerState) {
 /// Parses a snapshot written by thalweg or by a Kafka broker, or describes why it is invalid.
 pub(crate) fn parse_snapshot(bytes: &[u8]) -> Result<Vec<ProducerEntry>, String> {
     let short = || "the file ends before its producer entries".to_owned();
-    let mut fields = Fields(bytes);
+    let mut fields = FieldReader(bytes);
     let version = fields.i16().ok_or_else(short)?;
     if version != VERSION {
         return Err(format!("version {version} is not supported"));
@@ -121,9 +122,9 @@ pub(crate) fn parse_snapshot(bytes: &[u8]) -> Result<Vec<ProducerEntry>, String>
         return Err(format!("{} bytes cannot hold {count} producer entries", fields.0.len()));
     }
     let mut entries = (0..count).map(|_| entry(&mut fields).ok_or_else(short)).collect::<Result<Vec<_>, _>>()?;
-    if let Some(rest) = fields.0.strip_prefix(&MARK) {
-        let mut fields = Fields(rest);
-        let read = entries.iter_mut().all(|entry| put_batches(&mut fields, &mut entry.state).is_some());
+    if let Some(rest) = fields.0.strip_prefix(&EXTENSION_MAGIC) {
+        let mut fields = FieldReader(rest);
+        let read = entries.iter_mut().all(|entry| read_batches(&mut fields, &mut entry.state).is_some());
         if !read || !fields.0.is_empty() {
             return Err("the batch lists after the producer entries are malformed".to_owned());
         }
@@ -133,7 +134,7 @@ pub(crate) fn parse_snapshot(bytes: &[u8]) -> Result<Vec<ProducerEntry>, String>
     Ok(entries)
 }
 
-fn entry(fields: &mut Fields<'_>) -> Option<ProducerEntry> {
+fn entry(fields: &mut FieldReader<'_>) -> Option<ProducerEntry> {
     let (producer_id, epoch, last_sequence) = (fields.i64()?, fields.i16()?, fields.i32()?);
     let (last_offset, offset_delta, timestamp) = (fields.i64()?, fields.i32()?, fields.i64()?);
     let (coordinator_epoch, transaction_start) = (fields.i32()?, fields.i64()?);
@@ -148,7 +149,7 @@ fn entry(fields: &mut Fields<'_>) -> Option<ProducerEntry> {
 }
 
 /// Reads a producer's recent batches from the second part into `state`.
-fn put_batches(fields: &mut Fields<'_>, state: &mut ProducerState) -> Option<()> {
+fn read_batches(fields: &mut FieldReader<'_>, state: &mut ProducerState) -> Option<()> {
     let seen: Timestamp = fields.i64()?;
     let count = fields.take::<1>().map(|[count]| usize::from(count)).filter(|count| *count <= BATCHES_MAX)?;
     let mut with_batches = ProducerState::new(state.epoch, seen);
@@ -165,9 +166,9 @@ fn put_batches(fields: &mut Fields<'_>, state: &mut ProducerState) -> Option<()>
 }
 
 /// A reader of big-endian fields over the remaining bytes.
-struct Fields<'a>(&'a [u8]);
+struct FieldReader<'a>(&'a [u8]);
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
@@ -197,9 +198,9 @@ mod tests {
             let mut state = ProducerState::new(3, 77);
             state.last_timestamp = 1000 + id;
             state.transaction_start = (id == 9).then_some(12);
-            for at in 0..(id as i32 % 7) {
-                let last_offset = 10 * Offset::from(at) + 9;
-                state.push(ProducerBatch { last_sequence: at, offset_delta: 3, last_offset, timestamp: 5 });
+            for index in 0..(id as i32 % 7) {
+                let last_offset = 10 * Offset::from(index) + 9;
+                state.push(ProducerBatch { last_sequence: index, offset_delta: 3, last_offset, timestamp: 5 });
             }
             states.restore(id, state);
         }
@@ -210,11 +211,14 @@ mod tests {
     #[test]
     fn encoded_snapshot_parses_to_same_state() {
         for states in [ProducerStates::default(), sample()] {
-            let mut again = ProducerStates::default();
+            let mut parsed_states = ProducerStates::default();
             let bytes = encode_snapshot(&states);
-            parse_snapshot(&bytes).unwrap().into_iter().for_each(|entry| again.restore(entry.producer_id, entry.state));
-            assert_eq!(again.sorted(), states.sorted());
-            assert_eq!(encode_snapshot(&again), bytes);
+            parse_snapshot(&bytes)
+                .unwrap()
+                .into_iter()
+                .for_each(|entry| parsed_states.restore(entry.producer_id, entry.state));
+            assert_eq!(parsed_states.sorted(), states.sorted());
+            assert_eq!(encode_snapshot(&parsed_states), bytes);
         }
     }
 
@@ -240,9 +244,9 @@ mod tests {
         for len in 0..bytes.len() {
             parse_snapshot(&bytes[..len]).unwrap_err();
         }
-        for at in 0..bytes.len() {
+        for index in 0..bytes.len() {
             let mut changed = bytes.clone();
-            changed[at] ^= 0x10;
+            changed[index] ^= 0x10;
             parse_snapshot(&changed).unwrap_err();
         }
     }
@@ -250,10 +254,10 @@ mod tests {
     #[test]
     fn invalid_values_with_valid_checksum_do_not_panic() {
         let bytes = encode_snapshot(&sample());
-        for at in CRC_END..bytes.len() {
+        for index in CRC_END..bytes.len() {
             for value in [0x00, 0x7f, 0x80, 0xff] {
                 let mut changed = bytes.clone();
-                changed[at] = value;
+                changed[index] = value;
                 let crc = crc32c(&changed[CRC_END..]);
                 changed[CRC_OFFSET..CRC_END].copy_from_slice(&crc.to_be_bytes());
                 for entry in parse_snapshot(&changed).unwrap_or_default() {

@@ -34,7 +34,7 @@ pub(crate) struct ProducerBatch {
 }
 
 impl ProducerBatch {
-    fn of(header: &BatchHeader) -> Self {
+    fn from_header(header: &BatchHeader) -> Self {
         ProducerBatch {
             last_sequence: header.last_sequence(),
             offset_delta: header.last_offset_delta(),
@@ -73,7 +73,7 @@ pub(crate) struct ProducerState {
     /// Timestamp of the producer's last batch or marker.
     pub(crate) last_timestamp: Timestamp,
     /// Wall-clock time of the producer's last append. Expiry uses this, because record timestamps are arbitrary.
-    pub(crate) seen: Timestamp,
+    pub(crate) last_append_time: Timestamp,
     /// First offset of the producer's open transaction, if any.
     pub(crate) transaction_start: Option<Offset>,
 }
@@ -87,7 +87,7 @@ impl ProducerState {
             coordinator_epoch: NO_COORDINATOR_EPOCH,
             batches: [ProducerBatch::default(); BATCHES_MAX],
             last_timestamp: NO_TIMESTAMP,
-            seen: now,
+            last_append_time: now,
             transaction_start: None,
         }
     }
@@ -115,49 +115,49 @@ impl ProducerState {
     }
 
     /// Updates the epoch and the timestamps for a batch or marker. A new epoch clears the recent batches.
-    fn enter(&mut self, epoch: i16, timestamp: Timestamp, now: Timestamp) {
+    fn update_epoch(&mut self, epoch: i16, timestamp: Timestamp, now: Timestamp) {
         if self.epoch != epoch {
             self.epoch = epoch;
             self.count = 0;
         }
-        (self.last_timestamp, self.seen) = (timestamp, now);
+        (self.last_timestamp, self.last_append_time) = (timestamp, now);
     }
 
     /// Updates the state for an appended batch.
-    pub(in crate::log) fn note(&mut self, header: &BatchHeader, now: Timestamp) {
-        self.enter(header.producer_epoch(), header.max_timestamp(), now);
-        self.push(ProducerBatch::of(header));
+    pub(in crate::log) fn record_append(&mut self, header: &BatchHeader, now: Timestamp) {
+        self.update_epoch(header.producer_epoch(), header.max_timestamp(), now);
+        self.push(ProducerBatch::from_header(header));
         if header.is_transactional() {
             self.transaction_start.get_or_insert(header.base_offset());
         }
     }
 
-    fn check(&self, producer_id: i64, header: &BatchHeader) -> Check {
+    fn check(&self, producer_id: i64, header: &BatchHeader) -> SequenceCheck {
         let (epoch, current) = (header.producer_epoch(), self.epoch);
         let (first, last) = (header.base_sequence(), header.last_sequence());
         if epoch == current {
             let is_same = |batch: &&ProducerBatch| batch.last_sequence == last && batch.first_sequence() == first;
             if let Some(batch) = self.batches().iter().find(is_same) {
-                return Check::Duplicate(*batch);
+                return SequenceCheck::Duplicate(*batch);
             }
         }
         if epoch < current {
-            return Check::Refuse(ErrorKind::InvalidProducerEpoch { producer_id, epoch, current });
+            return SequenceCheck::Reject(ErrorKind::InvalidProducerEpoch { producer_id, epoch, current });
         }
         let expected = if current < epoch { 0 } else { self.next_sequence() };
         if first != expected {
-            return Check::Refuse(ErrorKind::OutOfOrderSequence { producer_id, sequence: first, expected });
+            return SequenceCheck::Reject(ErrorKind::OutOfOrderSequence { producer_id, sequence: first, expected });
         }
         if self.transaction_start.is_some() && !header.is_transactional() {
-            return Check::Refuse(ErrorKind::InvalidTxnState { producer_id });
+            return SequenceCheck::Reject(ErrorKind::InvalidTxnState { producer_id });
         }
-        Check::Append
+        SequenceCheck::Append
     }
 }
 
 /// The last batch of a producer, whose header compaction must retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LastOfProducer {
+pub(crate) struct LastProducerBatch {
     /// Last offset of the producer's newest batch, or `None` if its current epoch has only a marker.
     pub(crate) data_offset: Option<Offset>,
     pub(crate) epoch: i16,
@@ -165,11 +165,11 @@ pub(crate) struct LastOfProducer {
 
 /// The result of validating a batch against its producer's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Check {
+pub(crate) enum SequenceCheck {
     Append,
     /// The batch duplicates this earlier batch.
     Duplicate(ProducerBatch),
-    Refuse(ErrorKind),
+    Reject(ErrorKind),
 }
 
 /// The state of all producers of a log, by producer id.
@@ -179,26 +179,26 @@ pub(crate) struct ProducerStates {
 }
 
 impl ProducerStates {
-    /// Validates a batch before it is appended. The state does not change until [`note`](Self::note) is called.
+    /// Validates a batch before it is appended. The state does not change until [`record_append`](Self::record_append) is called.
     ///
     /// Follows Kafka's `ProducerAppendInfo`: it checks the epoch, then for a duplicate, then the sequence number.
-    pub(crate) fn check(&self, header: &BatchHeader) -> Check {
-        let Some(producer_id) = header.producer_id() else { return Check::Append };
+    pub(crate) fn check(&self, header: &BatchHeader) -> SequenceCheck {
+        let Some(producer_id) = header.producer_id() else { return SequenceCheck::Append };
         if header.is_control() {
-            return Check::Append; // markers come from the coordinator, and have no sequence
+            return SequenceCheck::Append; // markers come from the coordinator, and have no sequence
         }
         if header.base_sequence() < 0 {
-            return Check::Refuse(ErrorKind::InvalidRecord {
+            return SequenceCheck::Reject(ErrorKind::InvalidRecord {
                 reason: "a batch with a producer id must have a sequence number",
             });
         }
-        self.by_id.get(&producer_id).map_or(Check::Append, |state| state.check(producer_id, header))
+        self.by_id.get(&producer_id).map_or(SequenceCheck::Append, |state| state.check(producer_id, header))
     }
 
     /// Returns the producer's state if the batch is non-transactional and has the current epoch and the next sequence
     /// number, so that [`check`](Self::check) would accept it.
     #[inline]
-    pub(in crate::log) fn expecting(&mut self, header: &BatchHeader) -> Option<&mut ProducerState> {
+    pub(in crate::log) fn state_if_in_sequence(&mut self, header: &BatchHeader) -> Option<&mut ProducerState> {
         let state = self.by_id.get_mut(&header.producer_id()?)?;
         let is_next = header.producer_epoch() == state.epoch && header.base_sequence() == state.next_sequence();
         let is_plain = !header.is_transactional() && !header.is_control() && state.transaction_start.is_none();
@@ -207,10 +207,10 @@ impl ProducerStates {
 
     /// Updates the state for a batch that was appended or found in the log, without validating it. Markers go to
     /// [`end_transaction`](Self::end_transaction) instead.
-    pub(crate) fn note(&mut self, header: &BatchHeader, now: Timestamp) {
+    pub(crate) fn record_append(&mut self, header: &BatchHeader, now: Timestamp) {
         let Some(producer_id) = header.producer_id().filter(|_| !header.is_control()) else { return };
         let state = self.by_id.entry(producer_id);
-        state.or_insert_with(|| ProducerState::new(header.producer_epoch(), now)).note(header, now);
+        state.or_insert_with(|| ProducerState::new(header.producer_epoch(), now)).record_append(header, now);
     }
 
     /// Updates the state for a marker, which ends its producer's transaction.
@@ -218,7 +218,7 @@ impl ProducerStates {
         let Some(producer_id) = header.producer_id() else { return };
         let state = self.by_id.entry(producer_id);
         let state = state.or_insert_with(|| ProducerState::new(header.producer_epoch(), now));
-        state.enter(header.producer_epoch(), header.max_timestamp(), now);
+        state.update_epoch(header.producer_epoch(), header.max_timestamp(), now);
         state.coordinator_epoch = coordinator_epoch;
         state.transaction_start = None;
     }
@@ -234,12 +234,13 @@ impl ProducerStates {
     /// Returns their number.
     pub(crate) fn expire(&mut self, now: Timestamp, limit: i64) -> usize {
         let count = self.by_id.len();
-        self.by_id.retain(|_, state| state.transaction_start.is_some() || now.saturating_sub(state.seen) < limit);
-        let forgotten = count - self.by_id.len();
-        if forgotten > 0 && self.by_id.len() < self.by_id.capacity() / 4 {
+        self.by_id
+            .retain(|_, state| state.transaction_start.is_some() || now.saturating_sub(state.last_append_time) < limit);
+        let expired = count - self.by_id.len();
+        if expired > 0 && self.by_id.len() < self.by_id.capacity() / 4 {
             self.by_id.shrink_to_fit();
         }
-        forgotten
+        expired
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -247,8 +248,8 @@ impl ProducerStates {
     }
 
     /// Returns the last batch of each producer.
-    pub(crate) fn last_of_each(&self) -> HashMap<i64, LastOfProducer, RandomState> {
-        let last_of = |state: &ProducerState| LastOfProducer {
+    pub(crate) fn last_batches(&self) -> HashMap<i64, LastProducerBatch, RandomState> {
+        let last_of = |state: &ProducerState| LastProducerBatch {
             data_offset: state.batches().last().map(|batch| batch.last_offset),
             epoch: state.epoch,
         };
@@ -269,11 +270,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::record::{Batch, BatchBuilder, Compression, assign};
+    use crate::record::{Batch, BatchBuilder, Compression, assign_offsets};
 
     /// The header fields of a test batch.
     #[derive(Clone, Copy, Debug)]
-    struct Sent {
+    struct TestBatch {
         id: i64,
         epoch: i16,
         sequence: i32,
@@ -282,12 +283,12 @@ mod tests {
         transactional: bool,
     }
 
-    fn sent(epoch: i16, sequence: i32, count: i32) -> Sent {
-        Sent { id: 7, epoch, sequence, count, offset: 0, transactional: false }
+    fn test_batch(epoch: i16, sequence: i32, count: i32) -> TestBatch {
+        TestBatch { id: 7, epoch, sequence, count, offset: 0, transactional: false }
     }
 
-    impl Sent {
-        fn with_header<T>(&self, look: impl FnOnce(&BatchHeader) -> T) -> T {
+    impl TestBatch {
+        fn with_header<T>(&self, inspect: impl FnOnce(&BatchHeader) -> T) -> T {
             let mut builder = BatchBuilder::new();
             builder.set_producer(self.id, self.epoch, self.sequence);
             builder.set_transactional(self.transactional);
@@ -295,34 +296,34 @@ mod tests {
                 builder.push(1000 + i64::from(record), None, Some(b"v"), std::iter::empty());
             }
             let bytes = builder.finish(Compression::None, None).unwrap();
-            assign(bytes, self.offset, 0);
-            look(&Batch::first(bytes).unwrap().unwrap())
+            assign_offsets(bytes, self.offset, 0);
+            inspect(&Batch::first(bytes).unwrap().unwrap())
         }
     }
 
-    fn check(states: &ProducerStates, batch: Sent) -> Check {
+    fn check(states: &ProducerStates, batch: TestBatch) -> SequenceCheck {
         batch.with_header(|header| states.check(header))
     }
 
-    fn note(states: &mut ProducerStates, batch: Sent) {
-        batch.with_header(|header| states.note(header, 5000));
+    fn record_append(states: &mut ProducerStates, batch: TestBatch) {
+        batch.with_header(|header| states.record_append(header, 5000));
     }
 
     /// Appends `batch`, which must be accepted.
-    fn append(states: &mut ProducerStates, batch: Sent) {
-        assert_eq!(check(states, batch), Check::Append, "{batch:?}");
-        note(states, batch);
+    fn append(states: &mut ProducerStates, batch: TestBatch) {
+        assert_eq!(check(states, batch), SequenceCheck::Append, "{batch:?}");
+        record_append(states, batch);
     }
 
-    fn out_of_order(sequence: i32, expected: i32) -> Check {
-        Check::Refuse(ErrorKind::OutOfOrderSequence { producer_id: 7, sequence, expected })
+    fn out_of_order(sequence: i32, expected: i32) -> SequenceCheck {
+        SequenceCheck::Reject(ErrorKind::OutOfOrderSequence { producer_id: 7, sequence, expected })
     }
 
     /// Creates a state with `count` batches of ten records each, at offsets 100, 110 and so on.
     fn with_batches(count: i32) -> ProducerStates {
         let mut states = ProducerStates::default();
-        for at in 0..count {
-            append(&mut states, Sent { offset: Offset::from(100 + at * 10), ..sent(3, at * 10, 10) });
+        for index in 0..count {
+            append(&mut states, TestBatch { offset: Offset::from(100 + index * 10), ..test_batch(3, index * 10, 10) });
         }
         states
     }
@@ -330,15 +331,17 @@ mod tests {
     #[test]
     fn duplicates_of_last_five_batches_return_original_offsets() {
         let states = with_batches(7);
-        for at in 2..7 {
-            let Check::Duplicate(batch) = check(&states, sent(3, at * 10, 10)) else { panic!("batch {at}") };
-            let base = Offset::from(100 + at * 10);
+        for index in 2..7 {
+            let SequenceCheck::Duplicate(batch) = check(&states, test_batch(3, index * 10, 10)) else {
+                panic!("batch {index}")
+            };
+            let base = Offset::from(100 + index * 10);
             assert_eq!((batch.base_offset(), batch.end(), batch.timestamp), (base, base + 10, 1009));
         }
-        for at in 0..2 {
+        for index in 0..2 {
             assert_eq!(
-                check(&states, sent(3, at * 10, 10)),
-                out_of_order(at * 10, 70),
+                check(&states, test_batch(3, index * 10, 10)),
+                out_of_order(index * 10, 70),
                 "only the last five batches are kept"
             );
         }
@@ -348,92 +351,101 @@ mod tests {
     fn partially_overlapping_batch_is_out_of_order_not_duplicate() {
         let states = with_batches(3);
         for (sequence, count) in [(20, 9), (20, 11), (21, 9), (10, 20), (19, 11)] {
-            assert_eq!(check(&states, sent(3, sequence, count)), out_of_order(sequence, 30));
+            assert_eq!(check(&states, test_batch(3, sequence, count)), out_of_order(sequence, 30));
         }
     }
 
     #[test]
     fn lower_epoch_is_fenced_even_for_duplicate_sequences() {
         let states = with_batches(3);
-        let refused = |epoch| Check::Refuse(ErrorKind::InvalidProducerEpoch { producer_id: 7, epoch, current: 3 });
+        let rejected =
+            |epoch| SequenceCheck::Reject(ErrorKind::InvalidProducerEpoch { producer_id: 7, epoch, current: 3 });
         for sequence in [0, 20, 30] {
-            assert_eq!(check(&states, sent(2, sequence, 10)), refused(2));
+            assert_eq!(check(&states, test_batch(2, sequence, 10)), rejected(2));
         }
     }
 
     #[test]
     fn unknown_producer_may_start_at_any_sequence() {
         let mut states = ProducerStates::default();
-        append(&mut states, sent(5, 12345, 2));
-        assert_eq!(check(&states, sent(5, 12347, 1)), Check::Append);
-        assert_eq!(check(&states, Sent { id: 8, ..sent(0, 99, 1) }), Check::Append);
+        append(&mut states, test_batch(5, 12345, 2));
+        assert_eq!(check(&states, test_batch(5, 12347, 1)), SequenceCheck::Append);
+        assert_eq!(check(&states, TestBatch { id: 8, ..test_batch(0, 99, 1) }), SequenceCheck::Append);
     }
 
     #[test]
     fn higher_epoch_must_start_at_zero_and_clears_recent_batches() {
         let mut states = with_batches(3);
-        assert_eq!(check(&states, sent(4, 30, 10)), out_of_order(30, 0));
-        assert_eq!(check(&states, sent(4, 20, 10)), out_of_order(20, 0));
-        append(&mut states, Sent { offset: 500, ..sent(4, 0, 10) });
-        assert!(matches!(check(&states, sent(4, 0, 10)), Check::Duplicate(batch) if batch.base_offset() == 500));
-        assert_eq!(check(&states, sent(4, 20, 10)), out_of_order(20, 10));
+        assert_eq!(check(&states, test_batch(4, 30, 10)), out_of_order(30, 0));
+        assert_eq!(check(&states, test_batch(4, 20, 10)), out_of_order(20, 0));
+        append(&mut states, TestBatch { offset: 500, ..test_batch(4, 0, 10) });
+        assert!(
+            matches!(check(&states, test_batch(4, 0, 10)), SequenceCheck::Duplicate(batch) if batch.base_offset() == 500)
+        );
+        assert_eq!(check(&states, test_batch(4, 20, 10)), out_of_order(20, 10));
     }
 
     #[test]
     fn next_sequence_is_accepted_and_gap_is_rejected() {
         let states = with_batches(3);
-        assert_eq!(check(&states, sent(3, 30, 1)), Check::Append);
+        assert_eq!(check(&states, test_batch(3, 30, 1)), SequenceCheck::Append);
         for sequence in [29, 31, 1000, i32::MAX] {
-            assert_eq!(check(&states, sent(3, sequence, 1)), out_of_order(sequence, 30));
+            assert_eq!(check(&states, test_batch(3, sequence, 1)), out_of_order(sequence, 30));
         }
     }
 
     #[test]
     fn sequence_wraps_from_i32_max_to_zero() {
         let mut states = ProducerStates::default();
-        append(&mut states, sent(0, i32::MAX - 1, 2));
-        assert_eq!(check(&states, sent(0, 1, 1)), out_of_order(1, 0));
-        append(&mut states, Sent { offset: 2, ..sent(0, 0, 1) });
+        append(&mut states, test_batch(0, i32::MAX - 1, 2));
+        assert_eq!(check(&states, test_batch(0, 1, 1)), out_of_order(1, 0));
+        append(&mut states, TestBatch { offset: 2, ..test_batch(0, 0, 1) });
         assert!(
-            matches!(check(&states, sent(0, i32::MAX - 1, 2)), Check::Duplicate(batch) if batch.base_offset() == 0)
+            matches!(check(&states, test_batch(0, i32::MAX - 1, 2)), SequenceCheck::Duplicate(batch) if batch.base_offset() == 0)
         );
         // The sequence wraps in the middle of a batch.
         let mut states = ProducerStates::default();
-        append(&mut states, Sent { offset: 40, ..sent(0, i32::MAX - 1, 5) });
-        assert!(matches!(check(&states, sent(0, i32::MAX - 1, 5)), Check::Duplicate(batch) if batch.end() == 45));
-        assert_eq!(check(&states, sent(0, 4, 1)), out_of_order(4, 3));
-        append(&mut states, Sent { offset: 45, ..sent(0, 3, 1) });
+        append(&mut states, TestBatch { offset: 40, ..test_batch(0, i32::MAX - 1, 5) });
+        assert!(
+            matches!(check(&states, test_batch(0, i32::MAX - 1, 5)), SequenceCheck::Duplicate(batch) if batch.end() == 45)
+        );
+        assert_eq!(check(&states, test_batch(0, 4, 1)), out_of_order(4, 3));
+        append(&mut states, TestBatch { offset: 45, ..test_batch(0, 3, 1) });
     }
 
     #[test]
     fn non_transactional_batch_during_open_transaction_is_rejected() {
         let mut states = ProducerStates::default();
-        append(&mut states, Sent { transactional: true, ..sent(1, 0, 1) });
-        let refused = Check::Refuse(ErrorKind::InvalidTxnState { producer_id: 7 });
-        assert_eq!(check(&states, sent(1, 1, 1)), refused);
-        assert_eq!(check(&states, sent(1, 5, 1)), out_of_order(5, 1), "the sequence should be checked first");
-        append(&mut states, Sent { transactional: true, offset: 1, ..sent(1, 1, 1) });
-        Sent { offset: 2, ..sent(1, -1, 1) }.with_header(|header| states.end_transaction(header, 9, 6000));
-        append(&mut states, Sent { offset: 3, ..sent(1, 2, 1) });
+        append(&mut states, TestBatch { transactional: true, ..test_batch(1, 0, 1) });
+        let rejected = SequenceCheck::Reject(ErrorKind::InvalidTxnState { producer_id: 7 });
+        assert_eq!(check(&states, test_batch(1, 1, 1)), rejected);
+        assert_eq!(check(&states, test_batch(1, 5, 1)), out_of_order(5, 1), "the sequence should be checked first");
+        append(&mut states, TestBatch { transactional: true, offset: 1, ..test_batch(1, 1, 1) });
+        TestBatch { offset: 2, ..test_batch(1, -1, 1) }.with_header(|header| states.end_transaction(header, 9, 6000));
+        append(&mut states, TestBatch { offset: 3, ..test_batch(1, 2, 1) });
         assert_eq!(states.by_id[&7].coordinator_epoch, 9);
     }
 
     #[test]
     fn missing_sequence_is_rejected_only_with_producer_id() {
         let states = with_batches(1);
-        assert!(matches!(check(&states, sent(3, -1, 1)), Check::Refuse(ErrorKind::InvalidRecord { .. })));
-        assert_eq!(check(&states, Sent { id: -1, ..sent(-1, -1, 1) }), Check::Append);
+        assert!(matches!(check(&states, test_batch(3, -1, 1)), SequenceCheck::Reject(ErrorKind::InvalidRecord { .. })));
+        assert_eq!(check(&states, TestBatch { id: -1, ..test_batch(-1, -1, 1) }), SequenceCheck::Append);
     }
 
     #[test]
     fn idle_producers_expire_unless_transaction_is_open() {
         let mut states = with_batches(1); // last append at time 5000
-        note(&mut states, Sent { id: 8, transactional: true, ..sent(0, 0, 1) });
-        Sent { id: 9, ..sent(0, 0, 1) }.with_header(|header| states.note(header, 5001));
+        record_append(&mut states, TestBatch { id: 8, transactional: true, ..test_batch(0, 0, 1) });
+        TestBatch { id: 9, ..test_batch(0, 0, 1) }.with_header(|header| states.record_append(header, 5001));
         assert_eq!(states.expire(5999, 1000), 0);
         assert_eq!(states.expire(6000, 1000), 1);
         assert_eq!(states.sorted().iter().map(|(id, _)| *id).collect::<Vec<_>>(), [8, 9]);
-        assert_eq!(check(&states, sent(0, 555, 1)), Check::Append, "an expired producer should be unknown");
+        assert_eq!(
+            check(&states, test_batch(0, 555, 1)),
+            SequenceCheck::Append,
+            "an expired producer should be unknown"
+        );
         assert_eq!(states.expire(i64::MAX, 1000), 1);
         assert_eq!(states.expire(0, 1000), 0, "nothing should expire when the clock goes back");
     }
@@ -441,13 +453,13 @@ mod tests {
     #[test]
     fn replayed_batches_are_applied_without_validation() {
         let mut states = with_batches(3);
-        note(&mut states, Sent { offset: 900, ..sent(3, 77, 1) });
-        note(&mut states, Sent { offset: 901, ..sent(1, 5, 1) });
-        assert_eq!(check(&states, sent(1, 6, 1)), Check::Append);
+        record_append(&mut states, TestBatch { offset: 900, ..test_batch(3, 77, 1) });
+        record_append(&mut states, TestBatch { offset: 901, ..test_batch(1, 5, 1) });
+        assert_eq!(check(&states, test_batch(1, 6, 1)), SequenceCheck::Append);
     }
 
     /// A naive model of the check, which searches all batches that were ever appended.
-    fn naive(appended: &[Sent], batch: Sent) -> &'static str {
+    fn naive(appended: &[TestBatch], batch: TestBatch) -> &'static str {
         let ours: Vec<_> = appended.iter().filter(|other| other.id == batch.id).collect();
         let Some(newest) = ours.last() else { return "append" };
         let epoch = newest.epoch;
@@ -470,9 +482,9 @@ mod tests {
     proptest! {
         #[test]
         fn sequence_check_matches_naive_model(steps in vec((0..3_i64, 0..3_i16, 0..12_u8, 1..4_i32, any::<bool>()), 1..120)) {
-            let (mut states, mut appended) = (ProducerStates::default(), Vec::<Sent>::new());
+            let (mut states, mut appended) = (ProducerStates::default(), Vec::<TestBatch>::new());
             for (id, epoch, pick, count, restarts) in steps {
-                let newest = appended.iter().rev().find(|other: &&Sent| other.id == id);
+                let newest = appended.iter().rev().find(|other: &&TestBatch| other.id == id);
                 let next = newest.map_or(0, |newest| newest.sequence.wrapping_add(newest.count) & i32::MAX);
                 // Picks the next sequence, a duplicate, a sequence near the wrap, a gap, or a restart at zero.
                 let back = appended.iter().rev().filter(|other| other.id == id).nth(usize::from(pick));
@@ -484,24 +496,24 @@ mod tests {
                     _ => (epoch, 0, count),
                 };
                 let offset = appended.last().map_or(0, |last| last.offset + Offset::from(last.count));
-                let batch = Sent { id, epoch, sequence, count, offset, transactional: false };
-                let answer = check(&states, batch);
+                let batch = TestBatch { id, epoch, sequence, count, offset, transactional: false };
+                let result = check(&states, batch);
                 let expected = naive(&appended, batch);
-                let given = match &answer {
-                    Check::Append => "append",
-                    Check::Duplicate(_) => "duplicate",
-                    Check::Refuse(ErrorKind::InvalidProducerEpoch { .. }) => "fenced",
-                    Check::Refuse(_) => "out of order",
+                let given = match &result {
+                    SequenceCheck::Append => "append",
+                    SequenceCheck::Duplicate(_) => "duplicate",
+                    SequenceCheck::Reject(ErrorKind::InvalidProducerEpoch { .. }) => "fenced",
+                    SequenceCheck::Reject(_) => "out of order",
                 };
                 prop_assert_eq!(given, expected, "{:?} after {:?}", batch, appended);
-                if let Check::Duplicate(original) = answer {
+                if let SequenceCheck::Duplicate(original) = result {
                     let first = appended.iter().rev().find(|other| {
                         (other.id, other.epoch, other.sequence, other.count) == (id, epoch, sequence, count)
                     });
                     prop_assert_eq!(Some(original.base_offset()), first.map(|first| first.offset));
                 }
-                if answer == Check::Append {
-                    note(&mut states, batch);
+                if result == SequenceCheck::Append {
+                    record_append(&mut states, batch);
                     appended.push(batch);
                 }
                 if restarts {

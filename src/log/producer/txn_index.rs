@@ -12,7 +12,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::log::log::LogPlace;
+use crate::log::log::LogContext;
 use crate::log::recovery::quarantine::copy_file;
 use crate::log::recovery::stale_tail::erase_beyond_end;
 use crate::segment::SegmentFile;
@@ -23,10 +23,10 @@ use crate::types::Offset;
 const ENTRY_LEN: u64 = 34;
 
 /// Byte position of the marker's offset within an entry.
-const MARKER_AT: u64 = 18;
+const MARKER_POSITION: u64 = 18;
 
 /// The fields of a transaction index entry, apart from the offset of the marker.
-pub(in crate::log) struct AbortedEntry {
+pub(in crate::log) struct TxnIndexEntry {
     pub(in crate::log) producer_id: i64,
     pub(in crate::log) first: Offset,
     pub(in crate::log) last_stable: Offset,
@@ -34,21 +34,26 @@ pub(in crate::log) struct AbortedEntry {
 
 /// Updates the transaction index of the segment at `base` for an abort marker that is about to be written. A failure is
 /// only logged, because readers are waiting for the transaction to end.
-pub(in crate::log) fn index_aborted(place: &LogPlace, base: Offset, marker: Offset, entry: Option<AbortedEntry>) {
-    let (disk, path) = (&*place.disk, index_path(&place.dir, base));
+pub(in crate::log) fn append_txn_index_entry(
+    context: &LogContext,
+    base: Offset,
+    marker: Offset,
+    entry: Option<TxnIndexEntry>,
+) {
+    let (disk, path) = (&*context.disk, index_path(&context.dir, base));
     let write = || {
         let file = match disk.open(&path, OpenMode::Write) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && entry.is_none() => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(&path, OpenMode::Create)?,
             file => file?,
         };
-        let len = keep_below(&*file, marker)?;
-        if let Some(AbortedEntry { producer_id, first, last_stable }) = entry {
+        let len = truncate_entries(&*file, marker)?;
+        if let Some(TxnIndexEntry { producer_id, first, last_stable }) = entry {
             let fields = [producer_id, first, marker, last_stable].map(i64::to_be_bytes);
             file.write_at(&[&[0, 0], fields.as_flattened()].concat(), len)?;
         }
         file.sync(SyncPoint::AbortedIndex)?;
-        if len == 0 { disk.sync_dir(&place.dir, SyncPoint::AbortedIndex) } else { Ok(()) }
+        if len == 0 { disk.sync_dir(&context.dir, SyncPoint::AbortedIndex) } else { Ok(()) }
     };
     if let Err(error) = write() {
         let path = path.display();
@@ -60,21 +65,26 @@ pub(in crate::log) fn index_aborted(place: &LogPlace, base: Offset, marker: Offs
 }
 
 /// Copies the transaction index of the segment at `base`, if there is one, into a backup that ends at offset `end`.
-pub(in crate::log) fn copy_aborted_index(place: &LogPlace, base: Offset, end: Offset, target: &Path) -> io::Result<()> {
-    let (disk, to) = (&*place.disk, index_path(target, base));
-    if !copy_file(disk, &index_path(&place.dir, base), &to)? {
+pub(in crate::log) fn copy_aborted_index(
+    context: &LogContext,
+    base: Offset,
+    end: Offset,
+    target: &Path,
+) -> io::Result<()> {
+    let (disk, to) = (&*context.disk, index_path(target, base));
+    if !copy_file(disk, &index_path(&context.dir, base), &to)? {
         return Ok(());
     }
     let file = disk.open(&to, OpenMode::Write)?;
-    keep_below(&*file, end)?;
+    truncate_entries(&*file, end)?;
     file.sync(SyncPoint::Backup)
 }
 
 /// Deletes the transaction index of a deleted segment, if there is one.
-pub(in crate::log) fn remove_aborted_index(place: &LogPlace, base: Offset) {
-    let path = index_path(&place.dir, base);
-    if place.disk.entry(&path).is_ok() {
-        let _ = place.disk.remove_file(&path); // an index without its segment is harmless
+pub(in crate::log) fn remove_aborted_index(context: &LogContext, base: Offset) {
+    let path = index_path(&context.dir, base);
+    if context.disk.entry(&path).is_ok() {
+        let _ = context.disk.remove_file(&path); // an index without its segment is harmless
     }
 }
 
@@ -86,24 +96,24 @@ pub(in crate::log) fn aborted_index_base(name: &str) -> Option<Offset> {
 /// Durably removes the entries of markers at or after `end` from the index at `path`.
 pub(in crate::log) fn truncate_aborted_index(disk: &dyn Disk, path: &Path, end: Offset) -> io::Result<()> {
     let file = disk.open(path, OpenMode::Write)?;
-    keep_below(&*file, end)?;
+    truncate_entries(&*file, end)?;
     erase_beyond_end(disk, &*file, path)?;
     file.sync(SyncPoint::AbortedIndex)
 }
 
 /// Truncates a torn last entry, and the entries of markers at or after `end`. Returns the new file length.
-fn keep_below(file: &dyn DiskFile, end: Offset) -> io::Result<u64> {
-    let whole = file.len()?;
-    let mut len = whole - whole % ENTRY_LEN;
+fn truncate_entries(file: &dyn DiskFile, end: Offset) -> io::Result<u64> {
+    let file_len = file.len()?;
+    let mut len = file_len - file_len % ENTRY_LEN;
     while len > 0 {
         let mut marker = [0; 8];
-        file.read_at(&mut marker, len - ENTRY_LEN + MARKER_AT)?;
+        file.read_at(&mut marker, len - ENTRY_LEN + MARKER_POSITION)?;
         if (1..end).contains(&Offset::from_be_bytes(marker)) {
             break;
         }
         len -= ENTRY_LEN;
     }
-    if len < whole {
+    if len < file_len {
         file.set_len(len)?;
     }
     Ok(len)

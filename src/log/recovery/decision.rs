@@ -7,7 +7,7 @@ use crate::types::{Offset, OnCorruption};
 
 /// The kind of damage at the point where the valid batches of a log end too early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum DamageKind {
     /// An incomplete batch or zeros, with no valid batch after it, as an interrupted write leaves.
     Torn,
     /// Any other invalid data, or an incomplete batch that valid batches follow.
@@ -22,11 +22,11 @@ pub(crate) enum Found {
 
 /// The location of damage relative to the checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Where {
+pub(crate) enum DamageLocation {
     /// At or after the recovery point, where the checkpoint does not guarantee durability.
-    Behind,
+    AfterRecoveryPoint,
     /// Below the recovery point, where the data was durable.
-    Below,
+    BelowRecoveryPoint,
     /// In the last segment of a log without a checkpoint.
     ImportedEnd,
     /// In any segment but the last of a log without a checkpoint.
@@ -37,77 +37,82 @@ pub(crate) enum Where {
 
 /// The action that recovery takes for damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum RecoveryAction {
     /// Truncate the log at the damage, and discard the rest.
-    Cut,
+    Truncate,
     /// Truncate the log at the damage, and keep the rest in quarantine files.
-    CutAndKeep,
+    TruncateAndQuarantine,
     /// Advance the log start offset past the missing records.
     MoveStart,
     /// Change nothing. Valid records stay readable, the damaged ones return an error, and appends are rejected.
-    Refuse,
+    Reject,
 }
 
 /// Returns the action for a kind and location of damage. A combination that cannot occur is rejected.
-pub(crate) fn decide(found: Found, place: Where, on_corruption: OnCorruption) -> Decision {
-    match (found, place) {
-        (Found::Torn, Where::Behind | Where::ImportedEnd) => Decision::Cut,
-        (Found::Damaged, Where::Behind | Where::ImportedEnd) => Decision::CutAndKeep,
-        // Because of the order of syncs, the segments after such a gap were never acknowledged as durable.
-        (Found::Gap, Where::Behind) => Decision::CutAndKeep,
-        (Found::StartMissing, _) if on_corruption != OnCorruption::Fail => Decision::MoveStart,
-        (Found::Torn | Found::Damaged | Found::Gap | Found::Short, Where::Below | Where::ImportedMiddle) => {
-            match on_corruption {
-                OnCorruption::Fail => Decision::Refuse,
-                OnCorruption::Truncate => Decision::Cut,
-                OnCorruption::Quarantine => Decision::CutAndKeep,
-            }
+pub(crate) fn decide(kind: DamageKind, location: DamageLocation, on_corruption: OnCorruption) -> RecoveryAction {
+    match (kind, location) {
+        (DamageKind::Torn, DamageLocation::AfterRecoveryPoint | DamageLocation::ImportedEnd) => {
+            RecoveryAction::Truncate
         }
+        (DamageKind::Damaged, DamageLocation::AfterRecoveryPoint | DamageLocation::ImportedEnd) => {
+            RecoveryAction::TruncateAndQuarantine
+        }
+        // Because of the order of syncs, the segments after such a gap were never acknowledged as durable.
+        (DamageKind::Gap, DamageLocation::AfterRecoveryPoint) => RecoveryAction::TruncateAndQuarantine,
+        (DamageKind::StartMissing, _) if on_corruption != OnCorruption::Fail => RecoveryAction::MoveStart,
+        (
+            DamageKind::Torn | DamageKind::Damaged | DamageKind::Gap | DamageKind::Short,
+            DamageLocation::BelowRecoveryPoint | DamageLocation::ImportedMiddle,
+        ) => match on_corruption {
+            OnCorruption::Fail => RecoveryAction::Reject,
+            OnCorruption::Truncate => RecoveryAction::Truncate,
+            OnCorruption::Quarantine => RecoveryAction::TruncateAndQuarantine,
+        },
         // Truncating a log below its start offset would reset it, which only `repair` may do.
-        _ => Decision::Refuse,
+        _ => RecoveryAction::Reject,
     }
 }
 
 /// Classifies damage by comparing a log with its checkpoint, if it has one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Judge(pub(crate) Option<Checkpoint>);
+pub(crate) struct DamageClassifier(pub(crate) Option<Checkpoint>);
 
-impl Judge {
+impl DamageClassifier {
     /// Returns the offset below which offset gaps are allowed.
     pub(crate) fn gaps_below(self) -> Offset {
         self.0.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below)
     }
 
     /// Returns the offset up to which the checkpoint guarantees that the log extends.
-    pub(crate) fn vouched_for(self) -> Offset {
+    pub(crate) fn guaranteed_end(self) -> Offset {
         self.0.map_or(0, |checkpoint| checkpoint.recovery_point.max(checkpoint.log_start))
     }
 
     /// Returns whether a segment that ends at offset `end` may be followed by one with base offset `next`.
-    pub(crate) fn leads_to(self, end: Offset, next: Offset) -> bool {
+    pub(crate) fn is_valid_successor(self, end: Offset, next: Offset) -> bool {
         end == next || (end < next && end < self.gaps_below())
     }
 
     /// Classifies the point at offset `end` where the valid batches of a segment end. Returns `None` if nothing is
     /// wrong. `damage` is what the scan found there, and `next` is the base offset of the next segment. Trailing zeros
     /// count as a preallocated tail only in a segment that recovery scans, because all others have been trimmed.
-    pub(crate) fn look_at<E>(
+    pub(crate) fn classify<E>(
         self,
         damage: Option<Damage>,
         end: Offset,
         next: Option<Offset>,
-        is_walked: bool,
-        has_batch_behind: impl FnOnce() -> Result<bool, E>,
-    ) -> Result<Option<Found>, E> {
-        let leads_on = next.map_or(self.vouched_for() <= end, |next| self.leads_to(end, next));
+        is_scanned: bool,
+        has_later_batch: impl FnOnce() -> Result<bool, E>,
+    ) -> Result<Option<DamageKind>, E> {
+        let is_contiguous = next.map_or(self.guaranteed_end() <= end, |next| self.is_valid_successor(end, next));
         Ok(match damage {
-            Some(Damage::Malformed(_)) => Some(Found::Damaged),
-            Some(Damage::Torn) if has_batch_behind()? => Some(Found::Damaged),
-            None if leads_on => None,
-            Some(Damage::Zeros) if leads_on && is_walked => None,
-            Some(Damage::Torn | Damage::Zeros) => Some(Found::Torn),
-            None if next.is_some() => Some(Found::Gap),
-            None => Some(Found::Short),
+            Some(Damage::Malformed(_)) => Some(DamageKind::Damaged),
+            Some(Damage::Torn) if has_later_batch()? => Some(DamageKind::Damaged),
+            None if is_contiguous => None,
+            Some(Damage::Zeros) if is_contiguous && is_scanned => None,
+            Some(Damage::Torn | Damage::Zeros) => Some(DamageKind::Torn),
+            None if next.is_some() => Some(DamageKind::Gap),
+            None => Some(DamageKind::Short),
         })
     }
 
@@ -118,24 +123,27 @@ impl Judge {
     }
 
     /// Returns the index in `bases` of the first segment that recovery scans. Earlier segments were sealed and synced.
-    pub(crate) fn first_walked(self, bases: impl Iterator<Item = Offset>) -> usize {
-        self.0.map_or(0, |checkpoint| checkpoint.first_unfinished(bases))
+    pub(crate) fn first_scanned_index(self, bases: impl Iterator<Item = Offset>) -> usize {
+        self.0.map_or(0, |checkpoint| checkpoint.first_unsealed_index(bases))
     }
 
     /// Returns the location of offset `end`, which is in a segment that recovery scans.
-    pub(crate) fn place(self, end: Offset, is_last: bool) -> Where {
+    pub(crate) fn locate(self, end: Offset, is_last: bool) -> DamageLocation {
         match self.0 {
-            Some(checkpoint) if end < checkpoint.log_start => Where::BelowStart,
-            Some(checkpoint) if end < checkpoint.recovery_point => Where::Below,
-            Some(checkpoint) if checkpoint.has_places() => Where::Behind,
-            _ if is_last => Where::ImportedEnd,
-            _ => Where::ImportedMiddle,
+            Some(checkpoint) if end < checkpoint.log_start => DamageLocation::BelowStart,
+            Some(checkpoint) if end < checkpoint.recovery_point => DamageLocation::BelowRecoveryPoint,
+            Some(checkpoint) if checkpoint.has_file_positions() => DamageLocation::AfterRecoveryPoint,
+            _ if is_last => DamageLocation::ImportedEnd,
+            _ => DamageLocation::ImportedMiddle,
         }
     }
 
     /// Returns whether the next open truncates the log at this damage even with [`OnCorruption::Fail`].
-    pub(crate) fn is_cut(found: Found, place: Where) -> bool {
-        matches!(decide(found, place, OnCorruption::Fail), Decision::Cut | Decision::CutAndKeep)
+    pub(crate) fn is_truncated_on_open(kind: DamageKind, locate: DamageLocation) -> bool {
+        matches!(
+            decide(kind, locate, OnCorruption::Fail),
+            RecoveryAction::Truncate | RecoveryAction::TruncateAndQuarantine
+        )
     }
 }
 
@@ -146,12 +154,12 @@ mod tests {
     /// Each row is a kind of damage, and lists for each location the action under `fail`, `truncate` and `quarantine`.
     #[test]
     fn decision_table_matches_for_every_damage_location_and_policy() {
-        use {Found::*, Where::*};
-        const C: Decision = Decision::Cut;
-        const K: Decision = Decision::CutAndKeep;
-        const M: Decision = Decision::MoveStart;
-        const R: Decision = Decision::Refuse;
-        let places = [Behind, Below, ImportedEnd, ImportedMiddle, BelowStart];
+        use {DamageKind::*, DamageLocation::*};
+        const C: RecoveryAction = RecoveryAction::Truncate;
+        const K: RecoveryAction = RecoveryAction::TruncateAndQuarantine;
+        const M: RecoveryAction = RecoveryAction::MoveStart;
+        const R: RecoveryAction = RecoveryAction::Reject;
+        let locations = [AfterRecoveryPoint, BelowRecoveryPoint, ImportedEnd, ImportedMiddle, BelowStart];
         let policies = [OnCorruption::Fail, OnCorruption::Truncate, OnCorruption::Quarantine];
         #[rustfmt::skip]
         let table = [
@@ -162,17 +170,17 @@ mod tests {
             (Short,        [[R, R, R], [R, C, K], [R, R, R], [R, C, K], [R, R, R]]),
             (StartMissing, [[R, M, M], [R, M, M], [R, M, M], [R, M, M], [R, M, M]]),
         ];
-        for (found, row) in table {
-            for (place, cell) in places.into_iter().zip(row) {
-                assert_eq!(policies.map(|policy| decide(found, place, policy)), cell, "{found:?} {place:?}");
+        for (kind, row) in table {
+            for (location, cell) in locations.into_iter().zip(row) {
+                assert_eq!(policies.map(|policy| decide(kind, location, policy)), cell, "{kind:?} {location:?}");
             }
         }
     }
 
     /// Returns a classifier for a log that starts at offset 10 and is durable below 50, with segments at 10, 30 and 50.
-    fn judge() -> Judge {
+    fn classifier() -> DamageClassifier {
         let [log_start, recovery_point] = [10, 50];
-        Judge(Some(Checkpoint {
+        DamageClassifier(Some(Checkpoint {
             recovery_point,
             log_start,
             cleaner_offset: 10,
@@ -185,24 +193,31 @@ mod tests {
 
     #[test]
     fn trailing_zeros_are_accepted_only_in_complete_scanned_segment() {
-        let look = |damage, end, next, is_walked| judge().look_at(damage, end, next, is_walked, || Err(())).unwrap();
+        let classify =
+            |damage, end, next, is_scanned| classifier().classify(damage, end, next, is_scanned, || Err(())).unwrap();
         let zeros = Some(Damage::Zeros);
-        assert_eq!(judge().first_walked([10, 30, 50].into_iter()), 2);
-        assert_eq!(look(zeros, 60, None, true), None);
-        assert_eq!(look(zeros, 49, None, true), Some(Found::Torn), "the checkpoint guarantees more records");
-        assert_eq!(look(zeros, 30, Some(30), false), Some(Found::Torn), "a sealed segment has no preallocated tail");
-        assert_eq!(look(None, 30, Some(30), false), None);
-        assert_eq!(look(None, 15, Some(30), false), None, "compaction may have left a gap there");
-        assert_eq!(look(None, 25, Some(30), false), Some(Found::Gap));
-        assert_eq!(look(None, 49, None, true), Some(Found::Short));
+        assert_eq!(classifier().first_scanned_index([10, 30, 50].into_iter()), 2);
+        assert_eq!(classify(zeros, 60, None, true), None);
+        assert_eq!(classify(zeros, 49, None, true), Some(DamageKind::Torn), "the checkpoint guarantees more records");
+        assert_eq!(
+            classify(zeros, 30, Some(30), false),
+            Some(DamageKind::Torn),
+            "a sealed segment has no preallocated tail"
+        );
+        assert_eq!(classify(None, 30, Some(30), false), None);
+        assert_eq!(classify(None, 15, Some(30), false), None, "compaction may have left a gap there");
+        assert_eq!(classify(None, 25, Some(30), false), Some(DamageKind::Gap));
+        assert_eq!(classify(None, 49, None, true), Some(DamageKind::Short));
     }
 
     /// `verify` uses `is_truncated_on_open` to predict what the next open will do.
     #[test]
     fn open_truncates_only_data_that_checkpoint_does_not_cover() {
-        let is_cut = |judge: Judge, end, is_last| Judge::is_cut(Found::Torn, judge.place(end, is_last));
-        assert!(is_cut(judge(), 50, true) && is_cut(judge(), 50, false));
-        assert!(!is_cut(judge(), 49, true) && !is_cut(judge(), 9, true));
-        assert!(is_cut(Judge(None), 7, true) && !is_cut(Judge(None), 7, false));
+        let is_cut = |classifier: DamageClassifier, end, is_last| {
+            DamageClassifier::is_truncated_on_open(DamageKind::Torn, classifier.locate(end, is_last))
+        };
+        assert!(is_cut(classifier(), 50, true) && is_cut(classifier(), 50, false));
+        assert!(!is_cut(classifier(), 49, true) && !is_cut(classifier(), 9, true));
+        assert!(is_cut(DamageClassifier(None), 7, true) && !is_cut(DamageClassifier(None), 7, false));
     }
 }

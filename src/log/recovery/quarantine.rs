@@ -18,44 +18,49 @@ pub(crate) const CORRUPT: &str = ".corrupt";
 const NUMBER_MAX: u32 = 1000;
 
 /// Bytes per copy step: large enough for streaming, and small enough to stay in the CPU cache.
-const PIECE: usize = 256 * 1024;
+const COPY_CHUNK_BYTES: usize = 256 * 1024;
 
 /// Copies `range` of `file`, which is at `path`, into a new quarantine file, and returns its path. The copy is durable
 /// on return.
-pub(crate) fn keep_end(disk: &dyn Disk, file: &dyn DiskFile, path: &Path, range: Range<u64>) -> io::Result<PathBuf> {
-    let kept_in = free_name(disk, path, &format!(".{}{CORRUPT}", range.start))?;
-    let copy = disk.open(&kept_in, OpenMode::Create)?;
+pub(crate) fn quarantine_range(
+    disk: &dyn Disk,
+    file: &dyn DiskFile,
+    path: &Path,
+    range: Range<u64>,
+) -> io::Result<PathBuf> {
+    let quarantine_path = unused_path(disk, path, &format!(".{}{CORRUPT}", range.start))?;
+    let copy = disk.open(&quarantine_path, OpenMode::Create)?;
     let copied = copy_range(file, &*copy, range).and_then(|()| copy.sync(SyncPoint::SideFile));
     copied.inspect_err(|_| {
-        let _ = disk.remove_file(&kept_in); // frees the space; a retry creates a new file
+        let _ = disk.remove_file(&quarantine_path); // frees the space; a retry creates a new file
     })?;
     sync_parent(disk, path)?;
-    Ok(kept_in)
+    Ok(quarantine_path)
 }
 
 /// Durably renames the segment file at `path` to a quarantine file, and returns the new path. An empty file is deleted
 /// instead.
-pub(crate) fn set_aside(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<Option<PathBuf>> {
-    let kept_in = if len > 0 { Some(free_name(disk, path, CORRUPT)?) } else { None };
-    match &kept_in {
-        Some(kept_in) => disk.rename(path, kept_in)?,
+pub(crate) fn quarantine_file(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<Option<PathBuf>> {
+    let quarantine_path = if len > 0 { Some(unused_path(disk, path, CORRUPT)?) } else { None };
+    match &quarantine_path {
+        Some(quarantine_path) => disk.rename(path, quarantine_path)?,
         None => disk.remove_file(path)?,
     }
     sync_parent(disk, path)?;
-    Ok(kept_in)
+    Ok(quarantine_path)
 }
 
 /// Copies `range` of `file` to the start of `copy`. Stops early at the end of `file`.
 fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
-    let mut piece = vec![0; PIECE];
-    let mut at = range.start;
-    while at < range.end {
-        let len = usize::try_from(range.end - at).unwrap_or(PIECE).min(PIECE);
-        let Some(room) = piece.get_mut(..len) else { break };
-        let read = file.read_at(room, at)?;
-        let Some(bytes) = room.get(..read).filter(|bytes| !bytes.is_empty()) else { break };
-        copy.write_at(bytes, at - range.start)?;
-        at += read as u64;
+    let mut chunk = vec![0; COPY_CHUNK_BYTES];
+    let mut position = range.start;
+    while position < range.end {
+        let len = usize::try_from(range.end - position).unwrap_or(COPY_CHUNK_BYTES).min(COPY_CHUNK_BYTES);
+        let Some(buffer) = chunk.get_mut(..len) else { break };
+        let read = file.read_at(buffer, position)?;
+        let Some(bytes) = buffer.get(..read).filter(|bytes| !bytes.is_empty()) else { break };
+        copy.write_at(bytes, position - range.start)?;
+        position += read as u64;
     }
     Ok(())
 }
@@ -72,7 +77,7 @@ pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<b
 }
 
 /// Returns an unused path for a quarantine file.
-fn free_name(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf> {
+fn unused_path(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf> {
     let named = |number: u32| {
         let mut name = OsString::from(path);
         name.push(if number == 0 { suffix.to_owned() } else { format!("{suffix}.{number}") });
@@ -105,11 +110,11 @@ mod tests {
         for content in ["one", "two"] {
             std::fs::write(&path, content).unwrap();
             let file = RealDisk::default().open(&path, OpenMode::Read).unwrap();
-            let piece = keep_end(&RealDisk::default(), &*file, &path, 1..3).unwrap();
-            assert_eq!(std::fs::read(&piece).unwrap(), content.as_bytes()[1..]);
-            let whole = set_aside(&RealDisk::default(), &path, 3).unwrap().unwrap();
+            let chunk = quarantine_range(&RealDisk::default(), &*file, &path, 1..3).unwrap();
+            assert_eq!(std::fs::read(&chunk).unwrap(), content.as_bytes()[1..]);
+            let whole = quarantine_file(&RealDisk::default(), &path, 3).unwrap().unwrap();
             assert_eq!(std::fs::read(&whole).unwrap(), content.as_bytes());
-            names.extend([piece, whole].map(|path| path.file_name().unwrap().to_string_lossy().into_owned()));
+            names.extend([chunk, whole].map(|path| path.file_name().unwrap().to_string_lossy().into_owned()));
         }
         assert_eq!(names, ["x.log.1.corrupt", "x.log.corrupt", "x.log.1.corrupt.1", "x.log.corrupt.1"]);
     }
@@ -123,10 +128,10 @@ mod tests {
             std::fs::write(dir.path().join(format!("x.log.corrupt{suffix}")), "kept").unwrap();
         }
         std::fs::write(&path, "one").unwrap();
-        let error = set_aside(&RealDisk::default(), &path, 3).unwrap_err();
+        let error = quarantine_file(&RealDisk::default(), &path, 3).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
         assert!(path.exists());
         std::fs::remove_file(dir.path().join("x.log.corrupt.1000")).unwrap();
-        assert!(set_aside(&RealDisk::default(), &path, 3).unwrap().unwrap().ends_with("x.log.corrupt.1000"));
+        assert!(quarantine_file(&RealDisk::default(), &path, 3).unwrap().unwrap().ends_with("x.log.corrupt.1000"));
     }
 }

@@ -43,32 +43,32 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::decision::{Decision, Found, Judge, Where, decide};
-use super::preallocated_tail::ends_with_a_batch;
+use super::decision::{DamageClassifier, DamageKind, DamageLocation, RecoveryAction, decide};
+use super::preallocated_tail::is_batch_boundary;
 use super::report::{DamagedFile, PartitionRecovery};
 use super::stale_tail::{erase_after_legacy_close, erase_beyond_end, truncate_aborted_indexes};
 use super::swap_files::resolve_leftovers;
-use super::truncate::Keep;
-use super::unverified_tail::{Inherited, Part};
+use super::truncate::QuarantineScope;
+use super::unverified_tail::{UnverifiedRange, UnverifiedTail};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::checkpoint::{CHECKPOINT_FILE, Checkpoint};
-use crate::log::flush::group_commit::Syncing;
-use crate::log::flush::seal::{Anchor, Seal};
-use crate::log::leader_epochs::{EMPTY as EMPTY_EPOCHS, LEADER_EPOCHS, LeaderEpochs};
-use crate::log::log::{DamagedRange, Log, LogPlace, Start};
-use crate::log::producer::manager::{Producers, snapshots};
+use crate::log::flush::group_commit::GroupCommit;
+use crate::log::flush::seal::{RecoveryPosition, SealScope};
+use crate::log::leader_epochs::{EMPTY_FILE_PROBLEM as EMPTY_EPOCHS, LEADER_EPOCHS, LeaderEpochs};
+use crate::log::log::{DamagedRange, Log, LogContext, RecoveredState};
+use crate::log::producer::manager::{ProducerStateManager, list_snapshots};
 use crate::log::producer::snapshot::snapshot_name;
 use crate::segment::{
-    Damage, End, Indexer, Indexes, ReadFailure, Room, Scan, ScanOffsets, Segment, SegmentFile, SegmentPlace,
-    holds_batch_behind, scan,
+    AppendOptions, Damage, Indexer, Indexes, ReadFailure, ScanOffsets, ScanResult, Segment, SegmentContext, SegmentEnd,
+    SegmentFile, has_batch_after, scan,
 };
 use crate::sync::Arc;
-use crate::sys::{DiskFile, OpenMode, SyncPoint, damage_of, is_full, replace_with_copy, rewrite};
+use crate::sys::{DiskFile, OpenMode, SyncPoint, describe_damage, is_disk_full_error, replace_with_copy, rewrite};
 use crate::types::{Durability, FilePos, Offset};
 
 /// How the previous process that used a log shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeftBy {
+pub(crate) enum LastShutdown {
     /// The log was closed cleanly.
     Close,
     /// The process was killed, and everything that it wrote is still in the page cache.
@@ -83,41 +83,41 @@ impl Log {
     /// # Errors
     ///
     /// `Io` if a system call fails, and `CorruptRecord` if nothing readable is left.
-    pub(crate) fn open(place: LogPlace, left_by: LeftBy) -> Result<(Self, PartitionRecovery)> {
-        Log::open_known(place, left_by, || None)
+    pub(crate) fn open(context: LogContext, last_shutdown: LastShutdown) -> Result<(Self, PartitionRecovery)> {
+        Log::open_with_imported(context, last_shutdown, || None)
     }
 
     /// Like [`open`](Log::open), but if the log has no checkpoint, calls `imported` for the offsets that a previous
     /// owner recorded.
-    pub(crate) fn open_known(
-        mut place: LogPlace,
-        left_by: LeftBy,
-        elsewhere: impl FnOnce() -> Option<Checkpoint>,
+    pub(crate) fn open_with_imported(
+        mut context: LogContext,
+        last_shutdown: LastShutdown,
+        imported: impl FnOnce() -> Option<Checkpoint>,
     ) -> Result<(Self, PartitionRecovery)> {
-        let refused = |what, error| Error::io(what, &place.dir, error).in_partition(&place.partition);
-        let mut names = place.disk.names(&place.dir).map_err(|error| refused("list the directory", error))?;
-        let (checkpoint, damage, is_legacy) = Checkpoint::load_and_detect_legacy(&*place.disk, &place.dir)
-            .map_err(|error| refused("read the checkpoint", error))?;
-        let leftovers = resolve_leftovers(&place, &names, checkpoint, left_by)?;
+        let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
+        let mut names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
+        let (checkpoint, damage, is_legacy) = Checkpoint::load_and_detect_legacy(&*context.disk, &context.dir)
+            .map_err(|error| io_error("read the checkpoint", error))?;
+        let leftovers = resolve_leftovers(&context, &names, checkpoint, last_shutdown)?;
         if leftovers.count > 0 {
-            names = place.disk.names(&place.dir).map_err(|error| refused("list the directory", error))?;
+            names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
         }
-        let (epochs, damaged_epochs) =
-            LeaderEpochs::load(&*place.disk, &place.dir).map_err(|error| refused("read the leader epochs", error))?;
-        place.gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
-        let SegmentFiles { segments: mut found, mut strays } = list_segments(&place, &names)?;
-        let below = Judge(checkpoint).count_below_start(found.iter().map(|(base, _)| *base));
+        let (epochs, damaged_epochs) = LeaderEpochs::load(&*context.disk, &context.dir)
+            .map_err(|error| io_error("read the leader epochs", error))?;
+        context.gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
+        let SegmentFiles { segments: mut found, mut strays } = list_segments(&context, &names)?;
+        let below = DamageClassifier(checkpoint).count_below_start(found.iter().map(|(base, _)| *base));
         for (base, _) in found.drain(..below) {
             let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex, SegmentFile::Log];
-            strays.extend(files.map(|file| place.segment(base).path(file)));
+            strays.extend(files.map(|file| context.segment(base).path(file)));
         }
-        let mut recovery = PartitionRecovery::new(&place.partition, found.len().max(1));
-        (recovery.leftovers, recovery.damaged_files) = (leftovers.count, leftovers.kept);
+        let mut recovery = PartitionRecovery::new(&context.partition, found.len().max(1));
+        (recovery.leftovers, recovery.damaged_files) = (leftovers.count, leftovers.quarantined);
         let own = checkpoint.filter(|_| damage.is_none());
         let checkpoint = checkpoint.or_else(|| {
             // A Kafka broker deletes segments before it records the new log start offset.
             let first_base = found.first().map_or(0, |(base, _)| *base);
-            let known = if damage.is_none() { elsewhere() } else { None };
+            let known = if damage.is_none() { imported() } else { None };
             known.map(|known| Checkpoint { log_start: known.log_start.max(first_base), ..known })
         });
         let damaged_epochs = damaged_epochs.filter(|what| own.is_some() || what != EMPTY_EPOCHS);
@@ -125,103 +125,112 @@ impl Log {
         let of_epochs =
             damaged_epochs.map(|what| (LEADER_EPOCHS, format!("{what}: rewritten with the epoch of the last batch")));
         let damaged_files = damage.map(|what| (CHECKPOINT_FILE, what.to_owned())).into_iter().chain(of_epochs);
-        recovery.damaged_files.extend(damaged_files.map(|(name, what)| DamagedFile::new(place.dir.join(name), what)));
+        recovery.damaged_files.extend(damaged_files.map(|(name, what)| DamagedFile::new(context.dir.join(name), what)));
         let Some((last, sealed)) = found.split_last() else {
-            return create(place, checkpoint, epochs).map(|log| (log, recovery));
+            return create(context, checkpoint, epochs).map(|log| (log, recovery));
         };
-        let mut recovering = Recovering {
-            place: &place,
-            left_by,
+        let mut log_recovery = LogRecovery {
+            context: &context,
+            last_shutdown,
             checkpoint,
             epochs,
             recovery,
             damaged: Vec::new(),
-            made: Vec::new(),
+            rebuilt_indexes: Vec::new(),
             outdated: Vec::new(),
-            snapshots: snapshots(&names),
+            snapshots: list_snapshots(&names),
             is_closed: true,
-            stale: own.is_none(),
+            is_checkpoint_stale: own.is_none(),
         };
-        let trusted = if left_by == LeftBy::Close { recovering.trust_checkpoint(last)? } else { None };
+        let trusted = if last_shutdown == LastShutdown::Close { log_recovery.trust_checkpoint(last)? } else { None };
         if is_legacy && trusted.is_some() {
-            erase_after_legacy_close(&place, last.0);
+            erase_after_legacy_close(&context, last.0);
         }
-        let (segments, inherited) = match (trusted, recovering.believe_cache(&found)?) {
-            (Some(active), _) => ((recovering.open_unscanned(sealed, active.base()), active), Vec::new()),
-            (None, Some(believed)) => believed,
-            (None, None) => (recovering.scan(&found)?, Vec::new()),
+        let (segments, unverified) = match (trusted, log_recovery.recover_from_page_cache(&found)?) {
+            (Some(active), _) => ((log_recovery.open_unscanned(sealed, active.base()), active), Vec::new()),
+            (None, Some(cached)) => cached,
+            (None, None) => (log_recovery.scan(&found)?, Vec::new()),
         };
         // If the checkpoint names a later active segment and that file reappeared, the current one would be taken for
         // sealed.
-        recovering.stale |= checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_base);
-        recovering.remove_snapshots(segments.1.written().offset)?;
-        let start = recovering.start(&segments.0, &segments.1)?;
-        let Recovering { mut recovery, stale, made, outdated, is_closed, .. } = recovering;
+        log_recovery.is_checkpoint_stale |=
+            checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_base);
+        log_recovery.remove_snapshots(segments.1.written().offset)?;
+        let start = log_recovery.recovered_state(&segments.0, &segments.1)?;
+        let LogRecovery { mut recovery, is_checkpoint_stale, rebuilt_indexes, outdated, is_closed, .. } = log_recovery;
         let is_damaged = !start.damaged.is_empty();
         if !is_damaged {
             if own.is_some() {
                 // Update the copy only now that the segments have confirmed the checkpoint. It is not always synced, so
                 // a crash may tear it.
-                let damaged_copy = Checkpoint::renew_copy(&*place.disk, &place.dir);
-                recovery.damaged_files.extend(damaged_copy.filter(|_| left_by == LeftBy::Close));
+                let damaged_copy = Checkpoint::update_copy(&*context.disk, &context.dir);
+                recovery.damaged_files.extend(damaged_copy.filter(|_| last_shutdown == LastShutdown::Close));
             }
-            for (segment, indexes) in &made {
+            for (segment, indexes) in &rebuilt_indexes {
                 segment.write_indexes(indexes);
             }
             for segment in &outdated {
                 segment.remove_indexes();
             }
             if !is_closed {
-                truncate_aborted_indexes(&place, &names, segments.1.base(), segments.1.written().offset);
+                truncate_aborted_indexes(&context, &names, segments.1.base(), segments.1.written().offset);
             }
             if !has_epochs {
-                let _ = start.epochs.store(&*place.disk, &place.dir); // retried by the next open
+                let _ = start.epochs.store(&*context.disk, &context.dir); // retried by the next open
             }
             for stray in strays {
-                let _ = place.disk.remove_file(&stray); // harmless if it stays
+                let _ = context.disk.remove_file(&stray); // harmless if it stays
             }
         }
         let (sealed, active) = segments;
-        let mut log = Log::new(place.clone(), sealed, active, start);
-        log.inherit(inherited);
-        if stale && !is_damaged {
+        let mut log = Log::new(context.clone(), sealed, active, start);
+        log.set_unverified_tail(unverified);
+        if is_checkpoint_stale && !is_damaged {
             // From here on the log has its own checkpoint, so a gap after the current end cannot have been imported.
-            log.checkpointer.seal(&log, Seal::All)?;
+            log.checkpointer.seal(&log, SealScope::All)?;
             drop(log);
-            return Log::open(place, LeftBy::Close).map(|(log, _)| (log, recovery));
+            return Log::open(context, LastShutdown::Close).map(|(log, _)| (log, recovery));
         }
-        log.place.usage.add(log.size());
+        log.context.usage.add(log.size());
         Ok((log, recovery))
     }
 
     /// Registers the ranges that a killed process wrote as unverified, and lowers the durable offset to the recovery
     /// point.
-    fn inherit(&mut self, parts: Vec<Part>) {
+    fn set_unverified_tail(&mut self, parts: Vec<UnverifiedRange>) {
         if !parts.is_empty() {
-            self.syncing = Syncing::new(self.checkpointer.recovery_point());
-            self.inherited = Inherited::new(parts);
+            self.group_commit = GroupCommit::new(self.checkpointer.recovery_point());
+            self.unverified_tail = UnverifiedTail::new(parts);
         }
     }
 }
 
 /// Creates a new log. The checkpoint is written last, so a checkpoint without segments means that segments were lost.
-fn create(mut place: LogPlace, checkpoint: Option<Checkpoint>, epochs: LeaderEpochs) -> Result<Log> {
+fn create(mut context: LogContext, checkpoint: Option<Checkpoint>, epochs: LeaderEpochs) -> Result<Log> {
     if let Some(checkpoint) = checkpoint {
-        let end = End { offset: checkpoint.log_start, file_pos: 0 };
+        let end = SegmentEnd { offset: checkpoint.log_start, file_pos: 0 };
         let reason =
             format!("all segments are gone, although the log had reached at least offset {}", checkpoint.log_end);
-        return Err(corrupt(&place, &place.dir, end, reason));
+        return Err(corruption_error(&context, &context.dir, end, reason));
     }
-    place.gaps_below = 0;
+    context.gaps_below = 0;
     // Preallocate only on the first append, because a topic may have many partitions that are never used.
-    let room = Room { capacity: place.segment_bytes(), preallocate: false, promises: true };
-    let (segment, _) = Segment::create(place.segment(0), room)
-        .map_err(|error| Error::io("create the log", &place.dir, error).in_partition(&place.partition))?;
-    let epochs = if epochs == LeaderEpochs::default() { LeaderEpochs::since(0, 0) } else { epochs };
-    let (damaged, producers) = (Vec::new(), Producers::none());
-    let start = Start { log_start: 0, recovery_point: 0, cleaner_offset: 0, anchor: None, epochs, damaged, producers };
-    let log = Log::new(place, Vec::new(), segment, start);
-    log.checkpointer.seal(&log, Seal::All)?; // syncs the segment's name before writing the checkpoint
+    let options = AppendOptions { capacity: context.segment_bytes(), preallocate: false, requires_sync: true };
+    let (segment, _) = Segment::create(context.segment(0), options)
+        .map_err(|error| Error::io("create the log", &context.dir, error).in_partition(&context.partition))?;
+    let epochs = if epochs == LeaderEpochs::default() { LeaderEpochs::starting_at(0, 0) } else { epochs };
+    let (damaged, producers) = (Vec::new(), ProducerStateManager::empty());
+    let start = RecoveredState {
+        log_start: 0,
+        recovery_point: 0,
+        cleaner_offset: 0,
+        recovery_position: None,
+        epochs,
+        damaged,
+        producers,
+    };
+    let log = Log::new(context, Vec::new(), segment, start);
+    log.checkpointer.seal(&log, SealScope::All)?; // syncs the segment's name before writing the checkpoint
     Ok(log)
 }
 
@@ -234,20 +243,25 @@ struct SegmentFiles {
     strays: Vec<PathBuf>,
 }
 
-fn list_segments(place: &LogPlace, names: &[String]) -> Result<SegmentFiles> {
+fn list_segments(context: &LogContext, names: &[String]) -> Result<SegmentFiles> {
     let mut segments = Vec::new();
     for name in names {
         let Some(base) = SegmentFile::Log.base_of(name) else { continue };
-        let path = place.dir.join(name);
-        let entry = place.disk.entry(&path);
+        let path = context.dir.join(name);
+        let entry = context.disk.entry(&path);
         let entry =
-            entry.map_err(|error| Error::io("read the metadata of", &path, error).in_partition(&place.partition))?;
+            entry.map_err(|error| Error::io("read the metadata of", &path, error).in_partition(&context.partition))?;
         if entry.is_dir {
             continue;
         }
         let len = FilePos::try_from(entry.len).ok().filter(|len| *len <= i32::MAX as FilePos).ok_or_else(|| {
-            let end = End { offset: base, file_pos: i32::MAX as FilePos };
-            corrupt(place, &path, end, "the segment is too large: it must have less than 2^31 bytes".to_owned())
+            let end = SegmentEnd { offset: base, file_pos: i32::MAX as FilePos };
+            corruption_error(
+                context,
+                &path,
+                end,
+                "the segment is too large: it must have less than 2^31 bytes".to_owned(),
+            )
         })?;
         segments.push((base, len));
     }
@@ -255,68 +269,68 @@ fn list_segments(place: &LogPlace, names: &[String]) -> Result<SegmentFiles> {
     // An empty first segment is not a stray, because a power cut may have lost its content. The log then ends there.
     let ends = [segments.first(), segments.last()].map(|segment| segment.map(|(base, _)| *base));
     let is_stray = |(base, len): &mut (Offset, FilePos)| *len == 0 && !ends.contains(&Some(*base));
-    let strays = segments.extract_if(.., is_stray).map(|(base, _)| place.segment(base).path(SegmentFile::Log));
+    let strays = segments.extract_if(.., is_stray).map(|(base, _)| context.segment(base).path(SegmentFile::Log));
     let strays = strays.collect();
     Ok(SegmentFiles { segments, strays })
 }
 
 /// The state of the recovery of one log.
-pub(in crate::log) struct Recovering<'a> {
-    pub(in crate::log) place: &'a LogPlace,
-    pub(in crate::log) left_by: LeftBy,
+pub(in crate::log) struct LogRecovery<'a> {
+    pub(in crate::log) context: &'a LogContext,
+    pub(in crate::log) last_shutdown: LastShutdown,
     pub(in crate::log) checkpoint: Option<Checkpoint>,
     epochs: LeaderEpochs,
     pub(in crate::log) recovery: PartitionRecovery,
     /// The unreadable ranges that were left unchanged.
     damaged: Vec<DamagedRange>,
     /// The indexes that were rebuilt by scanning. They are written only if no damage was left in place.
-    made: Vec<(SegmentPlace, Indexes)>,
+    rebuilt_indexes: Vec<(SegmentContext, Indexes)>,
     /// The segments whose index files do not cover all their batches.
-    outdated: Vec<SegmentPlace>,
+    outdated: Vec<SegmentContext>,
     /// Offsets of the producer snapshots.
     snapshots: Vec<Offset>,
     /// Whether the log was closed cleanly and matches its checkpoint.
     pub(in crate::log) is_closed: bool,
     /// Whether the checkpoint must be rewritten before anything is appended.
-    pub(in crate::log) stale: bool,
+    pub(in crate::log) is_checkpoint_stale: bool,
 }
 
 /// The result of scanning one segment file.
-pub(in crate::log) struct Scanned {
-    pub(in crate::log) place: SegmentPlace,
+pub(in crate::log) struct ScannedSegment {
+    pub(in crate::log) segment_context: SegmentContext,
     /// Length of the file in bytes.
     pub(in crate::log) file_len: FilePos,
     /// Length of the file without its preallocated tail.
     pub(in crate::log) len: FilePos,
-    pub(in crate::log) found: Scan,
+    pub(in crate::log) scan: ScanResult,
     /// The position at which the scan started.
-    from: End,
+    from: SegmentEnd,
     /// The rebuilt indexes, if the scan started at the beginning of the file.
     indexes: Option<Indexes>,
 }
 
-impl Scanned {
+impl ScannedSegment {
     /// Returns the end of the valid batches.
-    pub(in crate::log) fn end(&self) -> End {
-        End { offset: self.found.next_offset, file_pos: self.found.valid_end }
+    pub(in crate::log) fn end(&self) -> SegmentEnd {
+        SegmentEnd { offset: self.scan.next_offset, file_pos: self.scan.valid_end }
     }
 }
 
-impl Recovering<'_> {
+impl LogRecovery<'_> {
     /// Returns the active segment of a cleanly closed log if it matches the checkpoint in base offset, size and end
     /// offset, and its last batch has a valid checksum.
     fn trust_checkpoint(&self, last: &(Offset, FilePos)) -> Result<Option<Arc<Segment>>> {
         let Some(checkpoint) = self.checkpoint else { return Ok(None) };
-        let Some(end) = checkpoint.anchor() else { return Ok(None) };
+        let Some(end) = checkpoint.recovery_position() else { return Ok(None) };
         if (checkpoint.active_base, checkpoint.active_size) != *last || end.offset < checkpoint.active_base {
             return Ok(None);
         }
-        let segment = Arc::new(Segment::open(self.place.segment(last.0), end));
+        let segment = Arc::new(Segment::open(self.context.segment(last.0), end));
         let holds = match end.file_pos {
             0 => end.offset == last.0,
             _ => {
-                let looked = segment.reader().and_then(|reader| reader.ends_with_its_last_batch(end));
-                looked.map_err(|error| self.refused("read the segment", &segment.path(), error))?
+                let checked = segment.reader().and_then(|reader| reader.has_valid_last_batch(end));
+                checked.map_err(|error| self.io_error("read the segment", &segment.path(), error))?
             }
         };
         Ok(holds.then_some(segment))
@@ -330,53 +344,55 @@ impl Recovering<'_> {
         next_base: Offset,
     ) -> Vec<Arc<Segment>> {
         let next_bases = segments.iter().skip(1).map(|(base, _)| *base).chain([next_base]);
-        let ends = next_bases.zip(segments).map(|(offset, (_, len))| End { offset, file_pos: *len });
+        let ends = next_bases.zip(segments).map(|(offset, (_, len))| SegmentEnd { offset, file_pos: *len });
         segments
             .iter()
             .zip(ends)
-            .map(|((base, _), end)| Arc::new(Segment::open(self.place.segment(*base), end)))
+            .map(|((base, _), end)| Arc::new(Segment::open(self.context.segment(*base), end)))
             .collect()
     }
 
     /// Scans everything from the recovery point on, and handles any damage. Returns the sealed segments and the active
     /// segment.
     fn scan(&mut self, all: &[(Offset, FilePos)]) -> Result<(Vec<Arc<Segment>>, Arc<Segment>)> {
-        let first = self.judge().first_walked(all.iter().map(|(base, _)| *base));
+        let first = self.classifier().first_scanned_index(all.iter().map(|(base, _)| *base));
         let (unscanned, to_scan) = all.split_at(first);
         let first_base = to_scan.first().map_or(0, |(base, _)| *base);
         let mut segments = self.open_unscanned(unscanned, first_base);
-        for (at, (base, len)) in to_scan.iter().enumerate() {
-            let behind = to_scan.get(at + 1..).unwrap_or_default();
-            let scanned = self.scan_file(self.place.segment(*base), *len)?;
-            let next_base = behind.first().map(|(base, _)| *base);
-            let found = self.look_at(&scanned, next_base)?;
+        for (index, (base, len)) in to_scan.iter().enumerate() {
+            let following = to_scan.get(index + 1..).unwrap_or_default();
+            let scanned = self.scan_file(self.context.segment(*base), *len)?;
+            let next_base = following.first().map(|(base, _)| *base);
+            let found = self.classify(&scanned, next_base)?;
             let mut end = scanned.end();
-            let may_be_room = found.is_none() && self.place.config.get_preallocate();
-            if scanned.found.damage == Some(Damage::Zeros) && end.file_pos == 0 && !may_be_room {
+            let may_be_preallocated = found.is_none() && self.context.config.get_preallocate();
+            if scanned.scan.damage == Some(Damage::Zeros) && end.file_pos == 0 && !may_be_preallocated {
                 // The zeros are either a preallocated tail, or all that remains of records that never reached the
                 // device.
                 let what = format!(
                     "all of its {} bytes are zeros: if there were records in it, they are lost",
                     scanned.file_len
                 );
-                self.recovery.damaged_files.push(DamagedFile::new(scanned.place.path(SegmentFile::Log), what));
+                self.recovery
+                    .damaged_files
+                    .push(DamagedFile::new(scanned.segment_context.path(SegmentFile::Log), what));
             }
             if found.is_none() && end.file_pos < scanned.file_len {
-                self.shorten(&scanned.place.path(SegmentFile::Log), end)?;
+                self.truncate_in_place(&scanned.segment_context.path(SegmentFile::Log), end)?;
             }
             if found.is_none() {
                 // After compaction, the next segment may start later than this one ends.
                 end.offset = next_base.unwrap_or(end.offset);
             }
-            segments.push(Arc::new(Segment::open(scanned.place.clone(), end)));
+            segments.push(Arc::new(Segment::open(scanned.segment_context.clone(), end)));
             if let Some(found) = found
-                && !self.decide(found, &scanned, behind)?
+                && !self.handle_damage(found, &scanned, following)?
             {
-                segments.extend(self.open_behind_damage(behind)?);
+                segments.extend(self.open_after_damage(following)?);
             }
             match scanned.indexes {
-                Some(indexes) => self.made.push((scanned.place, indexes)),
-                None if scanned.from.file_pos < end.file_pos => self.outdated.push(scanned.place),
+                Some(indexes) => self.rebuilt_indexes.push((scanned.segment_context, indexes)),
+                None if scanned.from.file_pos < end.file_pos => self.outdated.push(scanned.segment_context),
                 None => {}
             }
             if found.is_some() {
@@ -396,8 +412,8 @@ impl Recovering<'_> {
             return Ok(());
         }
         for offset in self.snapshots.extract_if(.., |offset| end < *offset).collect::<Vec<_>>() {
-            let removed = self.place.remove_snapshot(offset);
-            removed.map_err(|error| self.refused("remove a producer snapshot from", &self.place.dir, error))?;
+            let removed = self.context.remove_snapshot(offset);
+            removed.map_err(|error| self.io_error("remove a producer snapshot from", &self.context.dir, error))?;
         }
         self.is_closed = false;
         self.sync_dir(SyncPoint::RecoveredNames)
@@ -410,99 +426,119 @@ impl Recovering<'_> {
         if !self.damaged.is_empty() {
             return found;
         }
-        for offset in found.extract_if(.., |offset| *offset < first_base || self.place.is_snapshot_torn(*offset)) {
-            if first_base <= offset && self.left_by == LeftBy::Close {
+        for offset in found.extract_if(.., |offset| *offset < first_base || self.context.is_snapshot_torn(*offset)) {
+            if first_base <= offset && self.last_shutdown == LastShutdown::Close {
                 // Only a crash can tear a snapshot, so this is damage. Force a replay, or the log would seem to have no
                 // producers.
-                let file = self.place.dir.join(snapshot_name(offset));
-                let found = damage_of(&*self.place.disk, &file);
+                let file = self.context.dir.join(snapshot_name(offset));
+                let found = describe_damage(&*self.context.disk, &file);
                 let what = format!("{found}: removed, and the producer state will be rebuilt from the log");
                 self.recovery.damaged_files.push(DamagedFile::new(file, what));
                 self.is_closed = false;
             }
-            let _ = self.place.remove_snapshot(offset); // harmless if it stays
+            let _ = self.context.remove_snapshot(offset); // harmless if it stays
         }
         found
     }
 
     /// Opens the segments after damage that is left in place. Only the last one is scanned, to find the log end offset.
-    fn open_behind_damage(&mut self, behind: &[(Offset, FilePos)]) -> Result<Vec<Arc<Segment>>> {
-        let Some(((base, len), others)) = behind.split_last() else { return Ok(Vec::new()) };
+    fn open_after_damage(&mut self, following: &[(Offset, FilePos)]) -> Result<Vec<Arc<Segment>>> {
+        let Some(((base, len), others)) = following.split_last() else { return Ok(Vec::new()) };
         let mut segments = self.open_unscanned(others, *base);
-        let last = self.scan_file(self.place.segment(*base), *len)?;
-        segments.push(Arc::new(Segment::open(last.place.clone(), last.end())));
+        let last = self.scan_file(self.context.segment(*base), *len)?;
+        segments.push(Arc::new(Segment::open(last.segment_context.clone(), last.end())));
         Ok(segments)
     }
 
     /// Classifies the damage at the end of a segment's valid batches, if there is any.
-    fn look_at(&self, scanned: &Scanned, next_base: Option<Offset>) -> Result<Option<Found>> {
-        self.judge()
-            .look_at(scanned.found.damage, scanned.end().offset, next_base, true, || self.has_batch_behind(scanned))
+    fn classify(&self, scanned: &ScannedSegment, next_base: Option<Offset>) -> Result<Option<DamageKind>> {
+        self.classifier()
+            .classify(scanned.scan.damage, scanned.end().offset, next_base, true, || self.has_later_batch(scanned))
     }
 
-    pub(in crate::log) fn judge(&self) -> Judge {
-        Judge(self.checkpoint)
+    pub(in crate::log) fn classifier(&self) -> DamageClassifier {
+        DamageClassifier(self.checkpoint)
     }
 
     /// Applies the decision table to a damaged segment and the `following` ones. Returns whether the log was truncated.
-    fn decide(&mut self, found: Found, scanned: &Scanned, behind: &[(Offset, FilePos)]) -> Result<bool> {
+    fn handle_damage(
+        &mut self,
+        found: DamageKind,
+        scanned: &ScannedSegment,
+        following: &[(Offset, FilePos)],
+    ) -> Result<bool> {
         let end = scanned.end();
-        let place = self.judge().place(end.offset, behind.is_empty());
-        let next_base = behind.first().map(|(base, _)| *base);
-        let reason = match (scanned.found.damage, next_base) {
+        let context = self.classifier().locate(end.offset, following.is_empty());
+        let next_base = following.first().map(|(base, _)| *base);
+        let reason = match (scanned.scan.damage, next_base) {
             (Some(damage), _) => damage.to_string(),
             (None, Some(next)) => format!("the next segment starts at offset {next}"),
             (None, None) => "the end of the log is missing".to_owned(),
         };
-        let keep = match decide(found, place, self.place.config.get_on_corruption()) {
-            Decision::Refuse | Decision::MoveStart => {
-                let to = next_base.unwrap_or(self.judge().vouched_for());
-                self.refuse(end.offset, to, &scanned.place.path(SegmentFile::Log), end.file_pos, &reason);
+        let keep = match decide(found, context, self.context.config.get_on_corruption()) {
+            RecoveryAction::Reject | RecoveryAction::MoveStart => {
+                let to = next_base.unwrap_or(self.classifier().guaranteed_end());
+                self.record_damage(
+                    end.offset,
+                    to,
+                    &scanned.segment_context.path(SegmentFile::Log),
+                    end.file_pos,
+                    &reason,
+                );
                 return Ok(false);
             }
-            Decision::CutAndKeep => Keep::Everything,
-            Decision::Cut if place == Where::Behind || place == Where::ImportedEnd => Keep::Segments,
-            Decision::Cut => Keep::Nothing,
+            RecoveryAction::TruncateAndQuarantine => QuarantineScope::Everything,
+            RecoveryAction::Truncate
+                if context == DamageLocation::AfterRecoveryPoint || context == DamageLocation::ImportedEnd =>
+            {
+                QuarantineScope::Segments
+            }
+            RecoveryAction::Truncate => QuarantineScope::Nothing,
         };
-        let never_promised =
-            place == Where::Behind && found == Found::Torn && self.place.config.get_durability() == Durability::Fsync;
-        if !never_promised {
-            self.epochs = self.epochs.raised_at(end.offset);
-            let LogPlace { disk, dir, .. } = self.place;
+        let never_acknowledged = context == DamageLocation::AfterRecoveryPoint
+            && found == DamageKind::Torn
+            && self.context.config.get_durability() == Durability::Fsync;
+        if !never_acknowledged {
+            self.epochs = self.epochs.after_truncation(end.offset);
+            let LogContext { disk, dir, .. } = self.context;
             // Write the new epoch first, because after the truncation the next open could not detect that there was
             // one.
             let store = || self.epochs.store(&**disk, dir);
-            self.place
+            self.context
                 .reserve
                 .with_io(store)
-                .map_err(|error| self.refused("write the leader epochs of", dir, error))?;
+                .map_err(|error| self.io_error("write the leader epochs of", dir, error))?;
         }
-        self.cut(scanned, behind, reason, keep)?;
-        self.stale |= end.offset < self.judge().vouched_for();
+        self.truncate_log(scanned, following, reason, keep)?;
+        self.is_checkpoint_stale |= end.offset < self.classifier().guaranteed_end();
         Ok(true)
     }
 
     /// Records damage that is left in place. Appends, and fetches of the offsets `from..to`, will return this error.
-    fn refuse(&mut self, from: Offset, to: Offset, path: &Path, file_pos: FilePos, reason: &str) {
+    fn record_damage(&mut self, from: Offset, to: Offset, path: &Path, file_pos: FilePos, reason: &str) {
         let reason = format!(
             "{reason}; the records from {from} to {to} cannot be read, and appends are rejected until the file \
              is restored, the directory is repaired, or on.corruption is set to truncate or quarantine"
         );
-        let error = corrupt(self.place, path, End { offset: from, file_pos }, reason);
+        let error = corruption_error(self.context, path, SegmentEnd { offset: from, file_pos }, reason);
         self.recovery.damage.get_or_insert_with(|| error.clone());
         self.damaged.push(DamagedRange { from, to, error });
     }
 
     /// Builds the recovered state of the log, and handles segments that are missing between the log start offset and
     /// the first segment.
-    fn start(&mut self, sealed: &[Arc<Segment>], active: &Arc<Segment>) -> Result<Start> {
+    fn recovered_state(&mut self, sealed: &[Arc<Segment>], active: &Arc<Segment>) -> Result<RecoveredState> {
         let first = sealed.first().unwrap_or(active);
         let mut log_start = self.checkpoint.map_or(first.base(), |checkpoint| checkpoint.log_start);
         if log_start < first.base() {
-            match decide(Found::StartMissing, Where::Below, self.place.config.get_on_corruption()) {
-                Decision::MoveStart => {
+            match decide(
+                DamageKind::StartMissing,
+                DamageLocation::BelowRecoveryPoint,
+                self.context.config.get_on_corruption(),
+            ) {
+                RecoveryAction::MoveStart => {
                     self.recovery.moved_start = Some((log_start, first.base()));
-                    self.stale = true;
+                    self.is_checkpoint_stale = true;
                     log_start = first.base();
                 }
                 _ => {
@@ -510,58 +546,67 @@ impl Recovering<'_> {
                         "the segments from the log start offset {log_start} to offset {} are gone",
                         first.base()
                     );
-                    self.refuse(log_start, first.base(), &first.path(), 0, &reason);
+                    self.record_damage(log_start, first.base(), &first.path(), 0, &reason);
                 }
             }
         }
         let recovery_point = self.checkpoint.map_or(first.base(), |checkpoint| checkpoint.recovery_point);
-        Ok(Start {
+        Ok(RecoveredState {
             log_start,
             recovery_point: recovery_point.min(active.written().offset),
             cleaner_offset: self.checkpoint.map_or(0, |checkpoint| checkpoint.cleaner_offset),
-            anchor: if self.stale {
+            recovery_position: if self.is_checkpoint_stale {
                 None
             } else {
-                self.anchor(active.base()).map(|end| Anchor { base: active.base(), end })
+                self.recovery_position(active.base()).map(|end| RecoveryPosition { base: active.base(), end })
             },
             epochs: self.leader_epochs(active)?,
             damaged: std::mem::take(&mut self.damaged),
-            producers: Producers::unknown(self.usable_snapshots(first.base()), self.is_closed),
+            producers: ProducerStateManager::unloaded(self.usable_snapshots(first.base()), self.is_closed),
         })
     }
 
     /// Scans a segment file as it is on the device. Starts at the recovery point if the checkpoint has its file
     /// position. Otherwise starts at the beginning, and also rebuilds the indexes.
-    fn scan_file(&mut self, place: SegmentPlace, len: FilePos) -> Result<Scanned> {
-        let path = place.path(SegmentFile::Log);
+    fn scan_file(&mut self, context: SegmentContext, len: FilePos) -> Result<ScannedSegment> {
+        let path = context.path(SegmentFile::Log);
         let file = self
-            .open_as_stored(&place, &path, len)
-            .map_err(|error| self.refused("verify the on-disk content of", &path, error))?;
-        let beginning = End { offset: place.base, file_pos: 0 };
-        let from = self.trusted_anchor(&place, len)?.unwrap_or(beginning);
-        let mut walked = self.walk(&place, &*file, from, len)?;
-        let nothing_follows = from != beginning && walked.0.valid_end == from.file_pos;
+            .open_verified_on_device(&context, &path, len)
+            .map_err(|error| self.io_error("verify the on-disk content of", &path, error))?;
+        let beginning = SegmentEnd { offset: context.base, file_pos: 0 };
+        let from = self.verified_recovery_position(&context, len)?.unwrap_or(beginning);
+        let mut scanned = self.scan_batches(&context, &*file, from, len)?;
+        let nothing_follows = from != beginning && scanned.0.valid_end == from.file_pos;
         let ends_there =
-            |end| ends_with_a_batch(&place, end).map_err(|error| self.refused("read the segment", &path, error));
-        let is_room = walked.0.damage == Some(Damage::Zeros) && ends_there(from)?;
-        if nothing_follows && walked.0.damage.is_some() && !is_room {
+            |end| is_batch_boundary(&context, end).map_err(|error| self.io_error("read the segment", &path, error));
+        let is_preallocated = scanned.0.damage == Some(Damage::Zeros) && ends_there(from)?;
+        if nothing_follows && scanned.0.damage.is_some() && !is_preallocated {
             // No valid batch follows, so the position itself may be wrong. A scan from the beginning shows whether it
             // is.
-            walked = self.walk(&place, &*file, beginning, len)?;
+            scanned = self.scan_batches(&context, &*file, beginning, len)?;
         }
-        let (found, indexes) = walked;
-        let (file_len, len) = (len, self.without_room(&found, len));
-        Ok(Scanned { place, file_len, len, found, from, indexes })
+        let (found, indexes) = scanned;
+        let (file_len, len) = (len, self.len_without_tail(&found, len));
+        Ok(ScannedSegment { segment_context: context, file_len, len, scan: found, from, indexes })
     }
 
     /// Opens a file and ensures that reads return what is on the device. If the kernel keeps pages that it has not
     /// written, because they are mapped or a write failed, the file is replaced by a copy. Rewriting in place is only a
     /// fallback, because some file systems report success for it and then read back zeros.
-    fn open_as_stored(&self, place: &SegmentPlace, path: &Path, len: FilePos) -> io::Result<Arc<dyn DiskFile>> {
-        let disk = &*place.disk;
+    fn open_verified_on_device(
+        &self,
+        context: &SegmentContext,
+        path: &Path,
+        len: FilePos,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let disk = &*context.disk;
         let file = disk.open(path, OpenMode::Write)?;
-        let durable = self.anchor(place.base).map(|anchor| anchor.file_pos).filter(|durable| *durable <= len);
-        let unverified = u64::from(durable.filter(|_| self.left_by != LeftBy::Close).unwrap_or(0))..u64::from(len);
+        let durable = self
+            .recovery_position(context.base)
+            .map(|recovery_position| recovery_position.file_pos)
+            .filter(|durable| *durable <= len);
+        let unverified =
+            u64::from(durable.filter(|_| self.last_shutdown != LastShutdown::Close).unwrap_or(0))..u64::from(len);
         // Pages that could not be synced may still be in the cache, from where the copy can save them.
         let is_synced = erase_beyond_end(disk, &*file, path).is_ok() && file.sync(SyncPoint::RecoveredSegment).is_ok();
         if is_synced && (file.drop_cache()? || file.matches_device(unverified)) {
@@ -571,7 +616,9 @@ impl Recovering<'_> {
         // to replace an open file.
         let _file = (!cfg!(windows)).then_some(file);
         match replace_with_copy(disk, path, u64::from(len), SyncPoint::RecoveredCopy) {
-            Err(error) if is_full(&error) || (cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied) => {
+            Err(error)
+                if is_disk_full_error(&error) || (cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied) =>
+            {
                 let file = disk.open(path, OpenMode::Write)?;
                 // Rewrite in place, which needs no free space and works while other processes have the file open.
                 rewrite(&*file, u64::from(len))?;
@@ -588,79 +635,83 @@ impl Recovering<'_> {
             return Ok(self.epochs.clone());
         }
         if active.written().file_pos == 0 {
-            return Ok(LeaderEpochs::since(0, 0));
+            return Ok(LeaderEpochs::starting_at(0, 0));
         }
-        let refused = |error| self.refused("read the segment", &active.path(), error);
-        let last = match active.reader().map_err(refused)?.last_batch(active.written()) {
+        let io_error = |error| self.io_error("read the segment", &active.path(), error);
+        let last = match active.reader().map_err(io_error)?.last_batch(active.written()) {
             Ok(last) => last.map(|(_, batch)| (batch.leader_epoch(), batch.base_offset())),
             Err(ReadFailure::Damage(_)) => None,
-            Err(ReadFailure::Io(error)) => return Err(refused(error)),
+            Err(ReadFailure::Io(error)) => return Err(io_error(error)),
         };
-        let (epoch, start) = last.filter(|(epoch, _)| 0 < *epoch).unwrap_or((0, 0)); // epoch 0 starts at offset 0
-        Ok(LeaderEpochs::since(epoch, start))
+        let (epoch, recovered_state) = last.filter(|(epoch, _)| 0 < *epoch).unwrap_or((0, 0)); // epoch 0 starts at offset 0
+        Ok(LeaderEpochs::starting_at(epoch, recovered_state))
     }
 
     /// Validates the batches of a file from the batch boundary `from` on. Also returns the indexes if that is the start
     /// of the file.
-    fn walk(
+    fn scan_batches(
         &mut self,
-        place: &SegmentPlace,
+        context: &SegmentContext,
         file: &dyn DiskFile,
-        from: End,
+        from: SegmentEnd,
         len: FilePos,
-    ) -> Result<(Scan, Option<Indexes>)> {
-        let (indexes, mut indexer) = (Indexes::default(), Indexer::new(place.index_interval));
-        let offsets = ScanOffsets { base: place.base, from: from.offset, gaps_below: place.gaps_below };
+    ) -> Result<(ScanResult, Option<Indexes>)> {
+        let (indexes, mut indexer) = (Indexes::default(), Indexer::new(context.index_interval));
+        let offsets = ScanOffsets { base: context.base, from: from.offset, gaps_below: context.gaps_below };
         let found = scan(file, from.file_pos..len, offsets, |file_pos, batch| {
-            indexer.note(place.base, file_pos, batch, &indexes);
+            indexer.index_batch(context.base, file_pos, batch, &indexes);
         })
-        .map_err(|error| self.refused("read the segment", &place.path(SegmentFile::Log), error))?;
-        indexer.note_end(&indexes);
-        self.recovery.scanned_bytes += u64::from(self.without_room(&found, len) - from.file_pos);
+        .map_err(|error| self.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
+        indexer.add_time_entry(&indexes);
+        self.recovery.scanned_bytes += u64::from(self.len_without_tail(&found, len) - from.file_pos);
         Ok((found, (from.file_pos == 0).then_some(indexes)))
     }
 
     /// Returns the position of the recovery point in a segment, if the checkpoint records it and the file is consistent
     /// with it.
-    fn trusted_anchor(&self, place: &SegmentPlace, len: FilePos) -> Result<Option<End>> {
+    fn verified_recovery_position(&self, context: &SegmentContext, len: FilePos) -> Result<Option<SegmentEnd>> {
         // After a clean close, this is reached only if the checkpoint did not match the log.
-        let anchor = self.anchor(place.base).filter(|_| self.left_by != LeftBy::Close);
-        let Some(anchor) = anchor else { return Ok(None) };
-        if anchor.file_pos == len && len > 0 {
+        let recovery_position =
+            self.recovery_position(context.base).filter(|_| self.last_shutdown != LastShutdown::Close);
+        let Some(recovery_position) = recovery_position else { return Ok(None) };
+        if recovery_position.file_pos == len && len > 0 {
             // No batch follows that could confirm the position, so check the preceding batch.
-            let holds = ends_with_a_batch(place, anchor)
-                .map_err(|error| self.refused("read the segment", &place.path(SegmentFile::Log), error))?;
-            return Ok(holds.then_some(anchor));
+            let holds = is_batch_boundary(context, recovery_position)
+                .map_err(|error| self.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
+            return Ok(holds.then_some(recovery_position));
         }
-        Ok((anchor.file_pos <= len).then_some(anchor))
+        Ok((recovery_position.file_pos <= len).then_some(recovery_position))
     }
 
     /// Returns the position of the recovery point in the segment at `base`, if the checkpoint records it.
-    pub(in crate::log) fn anchor(&self, base: Offset) -> Option<End> {
-        self.checkpoint.filter(|checkpoint| checkpoint.active_base == base)?.anchor()
+    pub(in crate::log) fn recovery_position(&self, base: Offset) -> Option<SegmentEnd> {
+        self.checkpoint.filter(|checkpoint| checkpoint.active_base == base)?.recovery_position()
     }
 
     /// Returns whether any valid batch follows the point at which the scan stopped.
-    fn has_batch_behind(&self, Scanned { place, file_len, found, .. }: &Scanned) -> Result<bool> {
-        let path = place.path(SegmentFile::Log);
-        let refused = |error| self.refused("read the segment", &path, error);
-        let file = place.disk.open(&path, OpenMode::Read).map_err(refused)?;
-        holds_batch_behind(&*file, found.valid_end..*file_len, place.base, found.next_offset).map_err(refused)
+    fn has_later_batch(
+        &self,
+        ScannedSegment { segment_context: context, file_len, scan: found, .. }: &ScannedSegment,
+    ) -> Result<bool> {
+        let path = context.path(SegmentFile::Log);
+        let io_error = |error| self.io_error("read the segment", &path, error);
+        let file = context.disk.open(&path, OpenMode::Read).map_err(io_error)?;
+        has_batch_after(&*file, found.valid_end..*file_len, context.base, found.next_offset).map_err(io_error)
     }
 
     pub(in crate::log) fn sync_dir(&self, point: SyncPoint) -> Result<()> {
-        let LogPlace { disk, dir, .. } = self.place;
-        disk.sync_dir(dir, point).map_err(|error| self.refused("sync the directory", dir, error))
+        let LogContext { disk, dir, .. } = self.context;
+        disk.sync_dir(dir, point).map_err(|error| self.io_error("sync the directory", dir, error))
     }
 
-    pub(in crate::log) fn refused(&self, operation: &'static str, path: &Path, error: io::Error) -> Error {
-        Error::io(operation, path, error).in_partition(&self.place.partition)
+    pub(in crate::log) fn io_error(&self, operation: &'static str, path: &Path, error: io::Error) -> Error {
+        Error::io(operation, path, error).in_partition(&self.context.partition)
     }
 }
 
-pub(in crate::log) fn corrupt(place: &LogPlace, path: &Path, end: End, reason: String) -> Error {
+pub(in crate::log) fn corruption_error(context: &LogContext, path: &Path, end: SegmentEnd, reason: String) -> Error {
     Error::new(ErrorKind::CorruptRecord { offset: end.offset, reason })
-        .in_partition(&place.partition)
+        .in_partition(&context.partition)
         .at_file(path)
         .at_file_pos(u64::from(end.file_pos))
 }

@@ -7,10 +7,10 @@
 use std::io;
 use std::path::Path;
 
-use crate::log::log::LogPlace;
+use crate::log::log::LogContext;
 use crate::log::producer::txn_index::{aborted_index_base, truncate_aborted_index};
 use crate::segment::SegmentFile;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_full};
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_disk_full_error};
 use crate::types::Offset;
 
 /// Makes the next sync of `file`, which is at `path`, erase whatever the device holds beyond the file's length.
@@ -26,13 +26,13 @@ pub(in crate::log) fn erase_beyond_end(disk: &dyn Disk, file: &dyn DiskFile, pat
         file.set_len(len)?;
         let mut last = [0];
         match len.checked_sub(1) {
-            Some(at) if file.read_at(&mut last, at)? == 1 => file.write_at(&last, at),
+            Some(position) if file.read_at(&mut last, position)? == 1 => file.write_at(&last, position),
             _ => Ok(()),
         }
     };
     match erase() {
         // Overwriting needs space only on a copy-on-write file system, which never reuses the old block.
-        Err(error) if is_full(&error) => {}
+        Err(error) if is_disk_full_error(&error) => {}
         erased => erased?,
     }
     // Retention uses this time for records without a timestamp. Only the file's owner may set it.
@@ -43,8 +43,8 @@ pub(in crate::log) fn erase_beyond_end(disk: &dyn Disk, file: &dyn DiskFile, pat
 /// Erases stale bytes after the last segment of a log that an earlier release closed, perhaps after recovering it without this step.
 ///
 /// A failure is only logged, because the log must stay readable.
-pub(in crate::log) fn erase_after_legacy_close(place: &LogPlace, base: Offset) {
-    let (disk, path) = (&*place.disk, place.segment(base).path(SegmentFile::Log));
+pub(in crate::log) fn erase_after_legacy_close(context: &LogContext, base: Offset) {
+    let (disk, path) = (&*context.disk, context.segment(base).path(SegmentFile::Log));
     let erased = disk.open(&path, OpenMode::Write).and_then(|file| {
         erase_beyond_end(disk, &*file, &path)?;
         file.sync(SyncPoint::RecoveredSegment)
@@ -59,14 +59,14 @@ pub(in crate::log) fn erase_after_legacy_close(place: &LogPlace, base: Offset) {
 ///
 /// `names` lists the partition's directory. A failure is logged, because only a Kafka broker reads these files.
 pub(in crate::log) fn truncate_aborted_indexes(
-    place: &LogPlace,
+    context: &LogContext,
     names: &[String],
     active_base: Offset,
     log_end: Offset,
 ) {
     for name in names.iter().filter(|name| aborted_index_base(name).is_some_and(|base| active_base <= base)) {
-        let path = place.dir.join(name);
-        match truncate_aborted_index(&*place.disk, &path, log_end) {
+        let path = context.dir.join(name);
+        match truncate_aborted_index(&*context.disk, &path, log_end) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(
                 "{} may list aborts beyond the log end; remove it before a Kafka broker takes over the log: {error}",
                 path.display()

@@ -2,18 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use super::quarantine::{keep_end, set_aside};
-use super::recover::{Recovering, Scanned};
+use super::quarantine::{quarantine_file, quarantine_range};
+use super::recover::{LogRecovery, ScannedSegment};
 use super::report::Cut;
 use crate::error::Result;
 use crate::log::log::sync_failed;
-use crate::segment::{Damage, End, SegmentFile};
-use crate::sys::{OpenMode, SyncPoint, is_full, replace_with_copy};
+use crate::segment::{Damage, SegmentEnd, SegmentFile};
+use crate::sys::{OpenMode, SyncPoint, is_disk_full_error, replace_with_copy};
 use crate::types::{FilePos, Offset};
 
 /// The truncated bytes that are preserved in quarantine files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) enum Keep {
+pub(in crate::log) enum QuarantineScope {
     /// Both the rest of the damaged segment and all later segments.
     Everything,
     /// Only the later segments.
@@ -22,43 +22,43 @@ pub(in crate::log) enum Keep {
     Nothing,
 }
 
-impl Recovering<'_> {
+impl LogRecovery<'_> {
     /// Truncates the log after the valid batches of `scanned`. The `following` segments are removed first, so that the
     /// next recovery finds the same damage after a crash in between.
-    pub(in crate::log) fn cut(
+    pub(in crate::log) fn truncate_log(
         &mut self,
-        scanned: &Scanned,
-        behind: &[(Offset, FilePos)],
+        scanned: &ScannedSegment,
+        following: &[(Offset, FilePos)],
         reason: String,
-        keep: Keep,
+        keep: QuarantineScope,
     ) -> Result<()> {
-        let Scanned { place, file_len, len, .. } = scanned;
-        let (path, end) = (place.path(SegmentFile::Log), scanned.end());
+        let ScannedSegment { segment_context, file_len, len, .. } = scanned;
+        let (path, end) = (segment_context.path(SegmentFile::Log), scanned.end());
         let mut kept_in = Vec::new();
-        let mut bytes_behind = 0;
-        for (base, len) in behind.iter().rev() {
-            let len = self.len_without_room(*base, *len);
-            bytes_behind += u64::from(len);
-            kept_in.extend(self.set_aside(*base, len, keep)?);
+        let mut following_bytes = 0;
+        for (base, len) in following.iter().rev() {
+            let len = self.segment_len_without_tail(*base, *len);
+            following_bytes += u64::from(len);
+            kept_in.extend(self.remove_segment(*base, len, keep)?);
         }
-        if keep == Keep::Everything && end.file_pos < *len {
+        if keep == QuarantineScope::Everything && end.file_pos < *len {
             let range = u64::from(end.file_pos)..u64::from(*len);
-            let disk = &*self.place.disk;
+            let disk = &*self.context.disk;
             let kept = self
-                .place
+                .context
                 .reserve
-                .with_io(|| keep_end(disk, &*disk.open(&path, OpenMode::Read)?, &path, range.clone()));
-            kept_in.push(kept.map_err(|error| self.refused("quarantine the end of the segment", &path, error))?);
+                .with_io(|| quarantine_range(disk, &*disk.open(&path, OpenMode::Read)?, &path, range.clone()));
+            kept_in.push(kept.map_err(|error| self.io_error("quarantine the end of the segment", &path, error))?);
         }
         if end.file_pos < *file_len {
             // This is synced before any append, so that the truncated bytes cannot reappear after new batches.
-            self.cut_file(&path, end)?;
+            self.truncate_by_copy(&path, end)?;
         }
         // Where records are missing, trailing zeros count as lost bytes and not as a preallocated tail.
-        let len = if scanned.found.damage == Some(Damage::Zeros) { file_len } else { len };
+        let len = if scanned.scan.damage == Some(Damage::Zeros) { file_len } else { len };
         self.recovery.cut = Some(Cut {
             file_pos: u64::from(end.file_pos),
-            bytes: u64::from(len - end.file_pos) + bytes_behind,
+            bytes: u64::from(len - end.file_pos) + following_bytes,
             log_end: end.offset,
             file: path,
             reason,
@@ -71,32 +71,32 @@ impl Recovering<'_> {
     /// mapped, or a backup may share the file. If there is no space for a copy, truncates in place.
     ///
     /// Recovery must not have the file open, because some Windows file systems cannot replace an open file.
-    fn cut_file(&self, path: &Path, end: End) -> Result<()> {
-        match replace_with_copy(&*self.place.disk, path, u64::from(end.file_pos), SyncPoint::CutCopy) {
-            Err(error) if is_full(&error) => self.shorten(path, end),
-            replaced => replaced.map_err(|error| self.refused("truncate the segment", path, error)),
+    fn truncate_by_copy(&self, path: &Path, end: SegmentEnd) -> Result<()> {
+        match replace_with_copy(&*self.context.disk, path, u64::from(end.file_pos), SyncPoint::CutCopy) {
+            Err(error) if is_disk_full_error(&error) => self.truncate_in_place(path, end),
+            replaced => replaced.map_err(|error| self.io_error("truncate the segment", path, error)),
         }
     }
 
     /// Truncates a file in place at `end` and syncs it. No reader may have accessed the bytes after `end`.
-    pub(in crate::log) fn shorten(&self, path: &Path, end: End) -> Result<()> {
-        let refused = |error| self.refused("truncate the segment", path, error);
-        let file = self.place.disk.open(path, OpenMode::Write).map_err(refused)?;
-        file.set_len(u64::from(end.file_pos)).map_err(refused)?;
-        file.sync(SyncPoint::CutSegment).map_err(|error| sync_failed(path, error).in_partition(&self.place.partition))
+    pub(in crate::log) fn truncate_in_place(&self, path: &Path, end: SegmentEnd) -> Result<()> {
+        let io_error = |error| self.io_error("truncate the segment", path, error);
+        let file = self.context.disk.open(path, OpenMode::Write).map_err(io_error)?;
+        file.set_len(u64::from(end.file_pos)).map_err(io_error)?;
+        file.sync(SyncPoint::CutSegment).map_err(|error| sync_failed(path, error).in_partition(&self.context.partition))
     }
 
     /// Removes a whole segment from the log. Renames it to a quarantine file unless `keep` is `Nothing`.
-    fn set_aside(&self, base: Offset, len: FilePos, keep: Keep) -> Result<Option<PathBuf>> {
-        let (disk, place) = (&*self.place.disk, self.place.segment(base));
-        let path = place.path(SegmentFile::Log);
+    fn remove_segment(&self, base: Offset, len: FilePos, keep: QuarantineScope) -> Result<Option<PathBuf>> {
+        let (disk, segment_context) = (&*self.context.disk, self.context.segment(base));
+        let path = segment_context.path(SegmentFile::Log);
         let kept_in = match keep {
-            Keep::Nothing => disk.remove_file(&path).map(|()| None),
-            _ => set_aside(disk, &path, u64::from(len)),
+            QuarantineScope::Nothing => disk.remove_file(&path).map(|()| None),
+            _ => quarantine_file(disk, &path, u64::from(len)),
         };
-        let kept_in = kept_in.map_err(|error| self.refused("remove from the log the segment", &path, error))?;
+        let kept_in = kept_in.map_err(|error| self.io_error("remove from the log the segment", &path, error))?;
         for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
-            let _ = disk.remove_file(&place.path(index)); // usually absent, and validated before use
+            let _ = disk.remove_file(&segment_context.path(index)); // usually absent, and validated before use
         }
         Ok(kept_in)
     }

@@ -19,46 +19,48 @@ use std::io;
 use std::path::Path;
 
 use crate::error::{Error, Result};
-use crate::log::log::{Log, LogPlace, sync_failed};
-use crate::segment::{End, ScanOffsets, Segment, scan_whole};
+use crate::log::log::{Log, LogContext, sync_failed};
+use crate::segment::{ScanOffsets, Segment, SegmentEnd, scan_valid_prefix};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-use crate::sys::{DiskFile, INHERITED_BESIDE, OpenMode, SyncPoint, is_full, is_out_of_handles, replace_by_way_of};
+use crate::sys::{
+    DiskFile, OpenMode, SyncPoint, UNVERIFIED_TEMPORARY, is_disk_full_error, is_out_of_handles, replace_via_temporary,
+};
 use crate::types::FilePos;
 
 /// The ranges of a log that a killed process wrote and that have not been verified yet.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Inherited {
+pub(in crate::log) struct UnverifiedTail {
     /// Whether verification is incomplete. Stored while `ranges` is locked. A stale `true` only costs taking that lock.
-    is_left: AtomicBool,
+    is_pending: AtomicBool,
     /// Whether verification found damage. Nothing is then appended to the segment that was active.
     is_damaged: AtomicBool,
     /// The unverified ranges, locked during verification. The last one belongs to the active segment, if that has one.
-    parts: Mutex<Vec<Part>>,
+    ranges: Mutex<Vec<UnverifiedRange>>,
 }
 
 /// An unverified range of one segment. Nothing is appended to the segment until it has been verified.
 #[derive(Clone, Debug)]
-pub(in crate::log) struct Part {
+pub(in crate::log) struct UnverifiedRange {
     pub(in crate::log) segment: Arc<Segment>,
-    pub(in crate::log) from: End,
-    pub(in crate::log) end: End,
+    pub(in crate::log) from: SegmentEnd,
+    pub(in crate::log) end: SegmentEnd,
 }
 
 /// The largest unverified range that an append verifies itself. For a larger one, it rolls to a new segment instead.
-const WAITED_FOR_MAX: FilePos = 4 << 20;
+const INLINE_VERIFY_BYTES_MAX: FilePos = 4 << 20;
 
-impl Inherited {
-    pub(in crate::log) fn new(parts: Vec<Part>) -> Self {
-        Inherited {
-            is_left: AtomicBool::new(!parts.is_empty()),
+impl UnverifiedTail {
+    pub(in crate::log) fn new(ranges: Vec<UnverifiedRange>) -> Self {
+        UnverifiedTail {
+            is_pending: AtomicBool::new(!ranges.is_empty()),
             is_damaged: AtomicBool::new(false),
-            parts: Mutex::new(parts),
+            ranges: Mutex::new(ranges),
         }
     }
 
     /// Returns whether some data may still be missing from the device.
-    pub(in crate::log) fn is_left(&self) -> bool {
-        self.is_left.load(Ordering::Acquire)
+    pub(in crate::log) fn is_pending(&self) -> bool {
+        self.is_pending.load(Ordering::Acquire)
     }
 
     /// Returns whether verification found data that is neither on the device nor in the page cache.
@@ -68,8 +70,8 @@ impl Inherited {
 
     /// Returns whether another thread is verifying. That can take seconds, so a caller that serves other logs should
     /// retry later.
-    pub(in crate::log) fn is_settling(&self) -> bool {
-        self.is_left() && self.parts.try_lock().is_none()
+    pub(in crate::log) fn is_verifying(&self) -> bool {
+        self.is_pending() && self.ranges.try_lock().is_none()
     }
 
     /// Ensures that everything the killed process wrote is on the device. Every operation that declares data durable
@@ -80,54 +82,57 @@ impl Inherited {
     /// `StorageFull` or `Io` for a lack of disk space or file descriptors, which can be retried. `Storage` if the log
     /// has failed.
     #[inline]
-    pub(in crate::log) fn settle_inherited(&self, log: &Log) -> Result<()> {
-        if self.is_left() { self.settle_parts(log) } else { Ok(()) }
+    pub(in crate::log) fn verify(&self, log: &Log) -> Result<()> {
+        if self.is_pending() { self.verify_all(log) } else { Ok(()) }
     }
 
     #[cold]
-    fn settle_parts(&self, log: &Log) -> Result<()> {
-        let mut parts = self.parts.lock();
-        while !parts.is_empty() {
-            self.settle_last(log, &mut parts)?;
+    fn verify_all(&self, log: &Log) -> Result<()> {
+        let mut ranges = self.ranges.lock();
+        while !ranges.is_empty() {
+            self.verify_last(log, &mut ranges)?;
         }
         log.check_failure()?; // the directory may have been deleted
-        let LogPlace { disk, dir, .. } = &log.place;
-        disk.sync_dir(dir, SyncPoint::RecoveredNames).map_err(|error| not_settled(log, dir, error))?;
-        self.is_left.store(false, Ordering::Release);
+        let LogContext { disk, dir, .. } = &log.context;
+        disk.sync_dir(dir, SyncPoint::RecoveredNames).map_err(|error| verification_error(log, dir, error))?;
+        self.is_pending.store(false, Ordering::Release);
         Ok(())
     }
 
-    fn settle_last(&self, log: &Log, parts: &mut Vec<Part>) -> Result<()> {
-        let Some(part) = parts.last() else { return Ok(()) };
-        let is_whole = settle_part(log, part).map_err(|error| not_settled(log, &part.segment.path(), error))?;
-        if !is_whole {
+    fn verify_last(&self, log: &Log, ranges: &mut Vec<UnverifiedRange>) -> Result<()> {
+        let Some(range) = ranges.last() else { return Ok(()) };
+        let is_intact =
+            verify_range(log, range).map_err(|error| verification_error(log, &range.segment.path(), error))?;
+        if !is_intact {
             self.is_damaged.store(true, Ordering::Release);
             tracing::error!(
                 "{}: there is damage after offset {} in {}, because the device lost data that a killed process \
                  had written; reading the damaged records returns an error, but later records are not affected",
                 log.partition(),
-                part.from.offset,
-                part.segment.path().display(),
+                range.from.offset,
+                range.segment.path().display(),
             );
         }
-        if is_whole {
-            part.segment.renew_indexes();
+        if is_intact {
+            range.segment.rewrite_indexes();
         }
-        parts.pop();
+        ranges.pop();
         Ok(())
     }
 
     /// Returns whether the first append of this process may use the active segment, instead of rolling to a new one.
     #[inline]
-    pub(in crate::log) fn may_append_to_inherited(&self, log: &Log, active: &Arc<Segment>) -> bool {
+    pub(in crate::log) fn can_append_to(&self, log: &Log, active: &Arc<Segment>) -> bool {
         if active.written().file_pos == 0 {
             return true; // the segment is empty
         }
-        if self.is_left() {
+        if self.is_pending() {
             // Do not wait for another thread's verification, which can take long.
-            let Some(mut parts) = self.parts.try_lock() else { return false };
-            match parts.last().filter(|part| Arc::ptr_eq(&part.segment, active)).map(Part::len) {
-                Some(len) if WAITED_FOR_MAX < len || self.settle_last(log, &mut parts).is_err() => return false,
+            let Some(mut ranges) = self.ranges.try_lock() else { return false };
+            match ranges.last().filter(|range| Arc::ptr_eq(&range.segment, active)).map(UnverifiedRange::len) {
+                Some(len) if INLINE_VERIFY_BYTES_MAX < len || self.verify_last(log, &mut ranges).is_err() => {
+                    return false;
+                }
                 _ => {}
             }
         }
@@ -135,45 +140,46 @@ impl Inherited {
     }
 }
 
-impl Part {
+impl UnverifiedRange {
     fn len(&self) -> FilePos {
         self.end.file_pos - self.from.file_pos
     }
 
     /// Returns whether `file` contains the batches of this range with valid checksums.
-    fn is_in(&self, file: &dyn DiskFile) -> io::Result<bool> {
-        let place = self.segment.place();
-        let offsets = ScanOffsets { base: place.base, from: self.from.offset, gaps_below: place.gaps_below };
-        let found = scan_whole(file, self.from.file_pos..self.end.file_pos, offsets, |_, _| {})?;
+    fn is_intact_in(&self, file: &dyn DiskFile) -> io::Result<bool> {
+        let segment_context = self.segment.context();
+        let offsets =
+            ScanOffsets { base: segment_context.base, from: self.from.offset, gaps_below: segment_context.gaps_below };
+        let found = scan_valid_prefix(file, self.from.file_pos..self.end.file_pos, offsets, |_, _| {})?;
         Ok(found.damage.is_none())
     }
 }
 
 /// Syncs a range and verifies it on the device, replacing the file with a copy if necessary. Returns `false` if the
 /// range is damaged.
-fn settle_part(log: &Log, part: &Part) -> io::Result<bool> {
-    let (disk, path) = (&*log.place.disk, part.segment.path());
+fn verify_range(log: &Log, range: &UnverifiedRange) -> io::Result<bool> {
+    let (disk, path) = (&*log.context.disk, range.segment.path());
     let file = disk.open(&path, OpenMode::Write);
-    if part.segment.is_removed() {
+    if range.segment.is_removed() {
         return Ok(true); // the path may now name another file
     }
     // Read before syncing: direct reads write the dirty pages back piece by piece, whereas one large fsync would block
     // other users of the device for its whole duration.
     let file = file?;
-    let is_stored = disk.open(&path, OpenMode::Device).and_then(|device| part.is_in(&*device));
-    match is_stored {
+    let is_on_device = disk.open(&path, OpenMode::Direct).and_then(|device| range.is_intact_in(&*device));
+    match is_on_device {
         Ok(true) if file.sync(SyncPoint::RecoveredSegment).is_ok() => return Ok(true),
         Err(error) if is_out_of_handles(&error) => return Err(error),
         _ => {}
     }
-    let len = u64::from(part.end.file_pos);
-    let copy = || replace_by_way_of(disk, INHERITED_BESIDE, &path, len, SyncPoint::RecoveredCopy);
-    part.segment.replace_file(copy)?;
-    part.is_in(&*disk.open(&path, OpenMode::Read)?)
+    let len = u64::from(range.end.file_pos);
+    let copy = || replace_via_temporary(disk, UNVERIFIED_TEMPORARY, &path, len, SyncPoint::RecoveredCopy);
+    range.segment.replace_file(copy)?;
+    range.is_intact_in(&*disk.open(&path, OpenMode::Read)?)
 }
 
-fn not_settled(log: &Log, path: &Path, error: io::Error) -> Error {
-    if is_full(&error) || is_out_of_handles(&error) {
+fn verification_error(log: &Log, path: &Path, error: io::Error) -> Error {
+    if is_disk_full_error(&error) || is_out_of_handles(&error) {
         return Error::io("sync the data that a killed process wrote to", path, error).in_partition(log.partition());
     }
     log.fail(sync_failed(path, error))

@@ -14,13 +14,13 @@
 //! slice is dropped.
 
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::clean::{UnfinishedOffsets, finish_names};
-use crate::log::flush::seal::Seal;
-use crate::log::lock_order::{Ordered, OrderedGuard, Place};
-use crate::log::log::{Log, LogPlace};
+use crate::log::clean::{UnfinishedOffsets, complete_swaps};
+use crate::log::flush::seal::SealScope;
+use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
+use crate::log::log::{Log, LogContext};
 use crate::log::producer::manager::{remove_snapshots_below, write_snapshot};
 use crate::log::producer::txn_index::remove_aborted_index;
-use crate::log::writer::Writer;
+use crate::log::writer::LogWriter;
 use crate::segment::Segment;
 use crate::sync::{Arc, AtomicI64, AtomicU64, Ordering};
 use crate::sys::SyncPoint;
@@ -38,12 +38,12 @@ pub(crate) struct OldestSegment {
 
 /// The number and total size of the segments that retention deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Removed {
+pub(crate) struct RetentionStats {
     pub(crate) segments: usize,
     pub(crate) bytes: u64,
 }
 
-impl std::ops::AddAssign for Removed {
+impl std::ops::AddAssign for RetentionStats {
     fn add_assign(&mut self, more: Self) {
         self.segments += more.segments;
         self.bytes += more.bytes;
@@ -55,10 +55,10 @@ impl std::ops::AddAssign for Removed {
 pub(in crate::log) struct Retention {
     /// Held while segments are deleted or replaced. Contains whether the log is closed, after which another log may own
     /// the directory.
-    removing: Ordered<bool>,
+    removing: RankedMutex<bool>,
     /// The offset below which all share groups have durably finished every record. It is updated from the state of the
     /// share groups. A stale value only retains a segment for longer.
-    shared_below: AtomicI64,
+    share_finished_below: AtomicI64,
     /// The number of times that a share group has started or been reset. A change invalidates any earlier inspection of the groups.
     share_rewinds: AtomicU64,
 }
@@ -67,8 +67,8 @@ impl Retention {
     /// Creates the state of an open log in which share groups have not finished any record.
     pub(in crate::log) fn new() -> Self {
         Retention {
-            removing: Ordered::new(Place::Removing, false),
-            shared_below: AtomicI64::new(0),
+            removing: RankedMutex::new(LockRank::Removing, false),
+            share_finished_below: AtomicI64::new(0),
             share_rewinds: AtomicU64::new(0),
         }
     }
@@ -79,19 +79,19 @@ impl Retention {
     }
 
     /// Records how far all share groups have durably finished, for `retention.share.hold`.
-    pub(in crate::log) fn note_shared(&self, unfinished: &UnfinishedOffsets) {
+    pub(in crate::log) fn record_share_progress(&self, unfinished: &UnfinishedOffsets) {
         if self.share_rewinds() == unfinished.rewinds {
-            self.shared_below.store(unfinished.start(), Ordering::SeqCst);
+            self.share_finished_below.store(unfinished.start(), Ordering::SeqCst);
         }
         if self.share_rewinds() != unfinished.rewinds {
-            self.shared_below.store(0, Ordering::SeqCst); // the store above may have overwritten a new group's start
+            self.share_finished_below.store(0, Ordering::SeqCst); // the store above may have overwritten a new group's start
         }
     }
 
     /// Records that a share group starts at `start` or is reset to it, so that the records from there on are retained.
-    pub(in crate::log) fn note_share_begins(&self, start: Offset) {
+    pub(in crate::log) fn on_share_group_start(&self, start: Offset) {
         self.share_rewinds.fetch_add(1, Ordering::SeqCst);
-        self.shared_below.fetch_min(start, Ordering::SeqCst);
+        self.share_finished_below.fetch_min(start, Ordering::SeqCst);
     }
 
     /// Returns the number of times that a share group has started or been reset.
@@ -116,7 +116,7 @@ impl Retention {
             return Err(Error::new(ErrorKind::PolicyViolation { reason }).in_partition(log.partition()));
         }
         log.check_failure()?;
-        let _removing = self.begin_removing(log)?;
+        let _removing = self.lock_removing(log)?;
         let high_watermark = log.high_watermark();
         if before < 0 || high_watermark < before {
             let (log_start, log_end) = (log.log_start(), log.log_end());
@@ -133,15 +133,20 @@ impl Retention {
     /// Follows Kafka's `UnifiedLog.deleteOldSegments`. It deletes by log start offset, then by size, then by age, each
     /// from the oldest segment up to the first that does not qualify, and never above the high watermark. The active
     /// segment is rolled and deleted like any other, even for the log start offset.
-    pub(in crate::log) fn enforce_retention(&self, log: &Log, now: Timestamp, ages_count: bool) -> Result<Removed> {
+    pub(in crate::log) fn enforce_retention(
+        &self,
+        log: &Log,
+        now: Timestamp,
+        expire_by_age: bool,
+    ) -> Result<RetentionStats> {
         if !log.view.damaged().is_empty() {
-            return Ok(Removed::default()); // a damaged log is never modified
+            return Ok(RetentionStats::default()); // a damaged log is never modified
         }
         log.check_failure()?;
-        let _removing = self.begin_removing(log)?;
+        let _removing = self.lock_removing(log)?;
         let mut removed = remove_below(log, log.log_start(), now)?;
         let log_end = log.log_end(); // read before the segments are examined
-        removed += remove_first(log, self.count_to_remove(log, now, ages_count), log_end, now)?;
+        removed += remove_first(log, self.count_to_remove(log, now, expire_by_age), log_end, now)?;
         Ok(removed)
     }
 
@@ -150,8 +155,8 @@ impl Retention {
     pub(in crate::log) fn oldest_segment(&self, log: &Log, is_active: bool, now: Timestamp) -> Option<OldestSegment> {
         let view = log.view.load_full();
         let first = view.segments().first().filter(|_| (view.segments().len() == 1) == is_active)?;
-        let may_go = may_go(self.goes_below(log))(&first) && log.view.damaged().is_empty();
-        if !may_go || !log.config().get_cleanup_policy().deletes() || log.failure.get().is_some() {
+        let is_deletable = is_deletable(self.deletable_end(log))(&first) && log.view.damaged().is_empty();
+        if !is_deletable || !log.config().get_cleanup_policy().deletes() || log.failure.get().is_some() {
             return None;
         }
         let log_end = view.log_end();
@@ -160,60 +165,65 @@ impl Retention {
 
     /// Deletes a segment that [`oldest_segment`](Log::oldest_segment) returned, unless it has been deleted since. The
     /// log start offset advances past it durably.
-    pub(in crate::log) fn remove_oldest(&self, log: &Log, oldest: OldestSegment, now: Timestamp) -> Result<Removed> {
+    pub(in crate::log) fn remove_oldest(
+        &self,
+        log: &Log,
+        oldest: OldestSegment,
+        now: Timestamp,
+    ) -> Result<RetentionStats> {
         log.check_failure()?;
-        let _removing = self.begin_removing(log)?;
+        let _removing = self.lock_removing(log)?;
         let is_first = log.view.load().segments().first().is_some_and(|first| first.base() == oldest.base);
-        if is_first { remove_first(log, 1, oldest.log_end, now) } else { Ok(Removed::default()) }
+        if is_first { remove_first(log, 1, oldest.log_end, now) } else { Ok(RetentionStats::default()) }
     }
 
     /// Takes the lock that serializes deletions. Fails with `Closed` once the log is closed.
-    pub(in crate::log) fn begin_removing(&self, log: &Log) -> Result<OrderedGuard<'_, bool>> {
-        let begun = Some(self.removing.lock()).filter(|closed| !**closed);
-        begun.ok_or_else(|| Error::new(ErrorKind::Closed).in_partition(log.partition()))
+    pub(in crate::log) fn lock_removing(&self, log: &Log) -> Result<RankedGuard<'_, bool>> {
+        let guard = Some(self.removing.lock()).filter(|closed| !**closed);
+        guard.ok_or_else(|| Error::new(ErrorKind::Closed).in_partition(log.partition()))
     }
 
     /// Returns the end (exclusive) of the offsets that retention may delete: the high watermark, and with
     /// `retention.share.hold` at most the offset that all share groups have finished.
-    fn goes_below(&self, log: &Log) -> Offset {
+    fn deletable_end(&self, log: &Log) -> Offset {
         let high_watermark = log.high_watermark();
         if !log.config().get_retention_share_hold() {
             return high_watermark;
         }
-        high_watermark.min(self.shared_below.load(Ordering::Relaxed))
+        high_watermark.min(self.share_finished_below.load(Ordering::Relaxed))
     }
 
     /// Counts the oldest segments that exceed the size or age limit.
-    fn count_to_remove(&self, log: &Log, now: Timestamp, ages_count: bool) -> usize {
+    fn count_to_remove(&self, log: &Log, now: Timestamp, expire_by_age: bool) -> usize {
         if !log.config().get_cleanup_policy().deletes() {
             return 0;
         }
         let view = log.view.load_full();
-        let end = self.goes_below(log);
-        let candidates = || view.segments().iter().take_while(may_go(end));
+        let end = self.deletable_end(log);
+        let candidates = || view.segments().iter().take_while(is_deletable(end));
         let by_size = log.config().get_retention_bytes().map_or(0, |limit| {
-            let mut over = log.size().saturating_sub(limit);
+            let mut excess = log.size().saturating_sub(limit);
             candidates()
                 .take_while(|segment| {
                     let size = u64::from(segment.written().file_pos);
-                    let fits = size <= over;
-                    over = over.saturating_sub(size);
+                    let fits = size <= excess;
+                    excess = excess.saturating_sub(size);
                     fits
                 })
                 .count()
         });
         let by_age =
-            candidates().skip(by_size).take_while(|segment| ages_count && is_too_old_to_keep(log, segment, now));
+            candidates().skip(by_size).take_while(|segment| expire_by_age && is_past_retention(log, segment, now));
         by_size + by_age.count()
     }
 
     /// Rolls the active segment unless it is empty, even on a full disk. Returns the base offset of the active segment.
     pub(in crate::log) fn roll_now(&self, log: &Log) -> Result<Offset> {
         log.check_failure()?;
-        let _removing = self.begin_removing(log)?;
+        let _removing = self.lock_removing(log)?;
         let mut writer = log.writer.lock();
         if !writer.is_closed() && writer.end().file_pos > 0 {
-            leave_active(log, &mut writer)?;
+            roll_for_deletion(log, &mut writer)?;
         }
         Ok(writer.end().offset)
     }
@@ -221,32 +231,32 @@ impl Retention {
 
 /// Deletes the first `count` segments, which were selected when the log end offset was `log_end`. Rolls first if they
 /// include the active segment.
-fn remove_first(log: &Log, count: usize, log_end: Offset, now: Timestamp) -> Result<Removed> {
+fn remove_first(log: &Log, count: usize, log_end: Offset, now: Timestamp) -> Result<RetentionStats> {
     if count == 0 {
-        return Ok(Removed::default());
+        return Ok(RetentionStats::default());
     }
-    let count = match roll_if_all_go(log, count, log_end) {
+    let count = match roll_if_deleting_all(log, count, log_end) {
         // On a full disk, deleting the other segments frees space, so that the next run can roll.
         Err(error) if error.is_retriable() && count > 1 => count - 1,
         outcome => outcome?,
     };
     if count == 0 {
-        return Ok(Removed::default());
+        return Ok(RetentionStats::default());
     }
     let view = log.view.load_full();
-    let Some(first_kept) = view.segments().get(count) else { return Ok(Removed::default()) };
+    let Some(first_kept) = view.segments().get(count) else { return Ok(RetentionStats::default()) };
     remove_below(log, first_kept.base(), now)
 }
 
 /// Returns whether `retention.ms` has passed for a segment. A queue with zero retention does not consult the clock, so that
 /// neither a clock jump nor a timestamp in the future keeps its finished jobs.
-pub(in crate::log) fn is_too_old_to_keep(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> bool {
+pub(in crate::log) fn is_past_retention(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> bool {
     let Some(limit) = log.config().get_retention() else { return false };
     if limit.is_zero() && log.is_queue() {
         return true;
     }
     let limit = Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
-    let now = log.place.usage.expiry_time(now);
+    let now = log.context.usage.expiry_time(now);
     now.saturating_sub(largest_timestamp(segment, now)) > limit
 }
 
@@ -261,93 +271,93 @@ pub(in crate::log) fn largest_timestamp(segment: &Arc<Segment>, now: Timestamp) 
 
 /// Rolls if the first `count` segments include the active one, because a log always needs an active segment. Returns
 /// how many can be deleted, which excludes the active one if the log has grown beyond `log_end`.
-fn roll_if_all_go(log: &Log, count: usize, log_end: Offset) -> Result<usize> {
+fn roll_if_deleting_all(log: &Log, count: usize, log_end: Offset) -> Result<usize> {
     let mut writer = log.writer.lock();
     let view = log.view.load_full();
     if !writer.is_closed() && count == view.segments().len() && writer.end().file_pos > 0 {
         if writer.end().offset != log_end {
             return Ok(count - 1);
         }
-        leave_active(log, &mut writer)?;
+        roll_for_deletion(log, &mut writer)?;
     }
     Ok(count)
 }
 
 /// Rolls so that the active segment can be deleted. The new file is needed before any space is freed, so it may use the
 /// reserve.
-fn leave_active(log: &Log, writer: &mut Writer) -> Result<()> {
-    log.place.reserve.with(|| log.roll_without_room(writer), |error| *error.kind() == ErrorKind::StorageFull)
+fn roll_for_deletion(log: &Log, writer: &mut LogWriter) -> Result<()> {
+    log.context.reserve.with(|| log.roll_without_preallocation(writer), |error| *error.kind() == ErrorKind::StorageFull)
 }
 
 /// Raises the log start offset to `to`, first on disk and then for readers. Then deletes all segments that lie entirely
 /// below it, including the active one.
-fn remove_below(log: &Log, to: Offset, now: Timestamp) -> Result<Removed> {
+fn remove_below(log: &Log, to: Offset, now: Timestamp) -> Result<RetentionStats> {
     let log_start = log.log_start();
     let (moves_start, to) = (log_start < to, to.max(log_start));
-    let has_rolled = match leave_active_below(log, to) {
+    let has_rolled = match roll_if_below(log, to) {
         Err(error) if error.is_retriable() => false, // the start still advances, and the next run deletes the file
         has_rolled => has_rolled?,
     };
-    let begins_segment = log.view.load().segments().iter().any(|segment| segment.base() == to);
-    if moves_start && begins_segment {
-        log.inherited.settle_inherited(log)?;
-        log.checkpointer.begin_at(log, to)?;
+    let is_segment_base = log.view.load().segments().iter().any(|segment| segment.base() == to);
+    if moves_start && is_segment_base {
+        log.unverified_tail.verify(log)?;
+        log.checkpointer.advance_start_to_segment(log, to)?;
     } else if moves_start || has_rolled {
         if moves_start {
             log.sync_to(to)?; // after a crash, the log must not end before its start
         }
-        log.checkpointer.seal_with_start(log, Seal::Rolled, to)?;
+        log.checkpointer.seal_with_start(log, SealScope::Rolled, to)?;
     }
     if moves_start {
-        log.place.usage.note_deleted(log.partition(), log_start..to);
+        log.context.usage.record_deleted(log.partition(), log_start..to);
     }
     remove_below_start(log, now)
 }
 
 /// Rolls if all records of the active segment are below `to`. Returns whether it rolled.
-fn leave_active_below(log: &Log, to: Offset) -> Result<bool> {
+fn roll_if_below(log: &Log, to: Offset) -> Result<bool> {
     let mut writer = log.writer.lock();
     let end = writer.end();
     if writer.is_closed() || end.file_pos == 0 || to < end.offset {
         return Ok(false);
     }
-    leave_active(log, &mut writer).map(|()| true)
+    roll_for_deletion(log, &mut writer).map(|()| true)
 }
 
 /// Removes the segments that lie entirely below the log start offset from the segment list, and deletes their files,
 /// oldest first.
-fn remove_below_start(log: &Log, now: Timestamp) -> Result<Removed> {
-    finish_names(log)?; // in case a compaction run could not
-    let sealing = log.checkpointer.begin_sealing(); // so that no indexes are written for deleted segments
-    let (gone, keeps_producers, first_base) = {
+fn remove_below_start(log: &Log, now: Timestamp) -> Result<RetentionStats> {
+    complete_swaps(log)?; // in case a compaction run could not
+    let sealing = log.checkpointer.lock_sealing(); // so that no indexes are written for deleted segments
+    let (deleted, needs_snapshot, first_base) = {
         let mut writer = log.writer.lock(); // required to replace the segment list
         let view = log.view.load_full();
         let log_start = log.log_start();
         let bases = view.segments().iter().skip(1).map(|segment| segment.base());
         let count = bases.take_while(|next_base| *next_base <= log_start).count();
-        let (gone, kept) = view.segments().split_at(count);
-        if gone.is_empty() {
-            return Ok(Removed::default());
+        let (deleted, kept) = view.segments().split_at(count);
+        if deleted.is_empty() {
+            return Ok(RetentionStats::default());
         }
         let first_base = kept.first().map_or(log_start, |first| first.base());
         let log_end = writer.end().offset;
-        let keeps_producers = writer.producers().keep_producers(log, first_base, log_end, now);
+        let needs_snapshot = writer.producers().preserve_before_deletion(log, first_base, log_end, now);
         let sealed = kept.split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
-        log.view.replace(&writer, view.with(sealed, Arc::clone(view.active())));
-        log.place.usage.remove(gone.iter().map(|segment| u64::from(segment.written().file_pos)).sum());
-        (gone.to_vec(), keeps_producers, first_base)
+        log.view.replace(&writer, view.with_segments(sealed, Arc::clone(view.active())));
+        log.context.usage.remove(deleted.iter().map(|segment| u64::from(segment.written().file_pos)).sum());
+        (deleted.to_vec(), needs_snapshot, first_base)
     };
-    if keeps_producers {
-        write_snapshot(log, Seal::Rolled);
+    if needs_snapshot {
+        write_snapshot(log, SealScope::Rolled);
     }
     remove_snapshots_below(log, first_base);
-    for segment in &gone {
-        log.place.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
+    for segment in &deleted {
+        log.context.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
     }
     drop(sealing);
-    let mut removed = Removed::default();
-    for segment in gone {
-        remove_aborted_index(&log.place, segment.base());
+    let mut removed = RetentionStats::default();
+    for segment in deleted {
+        remove_aborted_index(&log.context, segment.base());
         segment
             .remove_files()
             .map_err(|error| Error::io("remove the segment", &segment.path(), error).in_partition(log.partition()))?;
@@ -355,14 +365,14 @@ fn remove_below_start(log: &Log, now: Timestamp) -> Result<Removed> {
         removed.bytes += u64::from(segment.written().file_pos);
     }
     // One sync suffices. Any file that a crash brings back is below the log start offset, and the next open deletes it.
-    let LogPlace { disk, dir, .. } = &log.place;
+    let LogContext { disk, dir, .. } = &log.context;
     disk.sync_dir(dir, SyncPoint::RemovedSegment)
         .map_err(|error| Error::io("sync the directory", dir, error).in_partition(log.partition()))?;
     Ok(removed)
 }
 
 /// Returns a predicate for non-empty segments that lie entirely below offset `below`.
-fn may_go(below: Offset) -> impl Fn(&&Arc<Segment>) -> bool {
+fn is_deletable(below: Offset) -> impl Fn(&&Arc<Segment>) -> bool {
     move |segment| {
         let end = segment.written();
         end.offset <= below && end.file_pos > 0

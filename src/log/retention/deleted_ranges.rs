@@ -10,16 +10,16 @@ use crate::types::{Offset, TopicPartition};
 /// The offsets deleted since they were last collected, as one range per partition. Shared by all logs of a data
 /// directory.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Deletions(Mutex<HashMap<TopicPartition, Range<Offset>>>);
+pub(in crate::log) struct DeletedRanges(Mutex<HashMap<TopicPartition, Range<Offset>>>);
 
-impl Deletions {
+impl DeletedRanges {
     /// Records that the offsets `deleted` were deleted from `partition`.
-    pub(in crate::log) fn note(&self, partition: &TopicPartition, deleted: Range<Offset>) {
+    pub(in crate::log) fn record(&self, partition: &TopicPartition, deleted: Range<Offset>) {
         match self.0.lock().entry(partition.clone()) {
             // A range that does not continue the previous one comes from a recreated topic, and replaces it.
             Entry::Occupied(mut known) if known.get().end == deleted.start => known.get_mut().end = deleted.end,
             Entry::Occupied(mut known) => _ = known.insert(deleted),
-            Entry::Vacant(place) => _ = place.insert(deleted),
+            Entry::Vacant(vacant) => _ = vacant.insert(deleted),
         }
     }
 
@@ -35,14 +35,14 @@ mod tests {
 
     #[test]
     fn deleted_ranges_merge_per_partition_until_taken() {
-        let deletions = Deletions::default();
+        let deletions = DeletedRanges::default();
         let [old, other] = [0, 1].map(|number| TopicPartition::new("t", number));
-        deletions.note(&old, 0..10);
-        deletions.note(&other, 3..4);
-        deletions.note(&old, 10..15);
+        deletions.record(&old, 0..10);
+        deletions.record(&other, 3..4);
+        deletions.record(&old, 10..15);
         assert_eq!(deletions.take(), HashMap::from([(old.clone(), 0..15), (other, 3..4)]));
-        deletions.note(&old, 15..20);
-        deletions.note(&old, 0..2); // from a recreated topic
+        deletions.record(&old, 15..20);
+        deletions.record(&old, 0..2); // from a recreated topic
         assert_eq!(deletions.take(), HashMap::from([(old, 0..2)]));
         assert!(deletions.take().is_empty());
     }

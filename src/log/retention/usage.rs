@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::deleted_ranges::Deletions;
+use super::deleted_ranges::DeletedRanges;
 use crate::error::{Error, ErrorKind};
-use crate::segment::Readers;
+use crate::segment::ReaderToken;
 use crate::sync::{AtomicBool, AtomicU64, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
@@ -15,7 +15,7 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 /// A log adds its size when it is opened and each appended batch, and subtracts what it deletes. Without a limit, no
 /// producer checks the total or waits on it.
 #[derive(Debug, Default)]
-pub(crate) struct Usage {
+pub(crate) struct DiskUsage {
     /// Bytes of record batches in all logs. Each log updates it under its writer lock, so it equals the sum of their
     /// sizes. It publishes no other data, and a stale value only admits or rejects one record too many.
     bytes: CachePadded<AtomicU64>,
@@ -28,11 +28,11 @@ pub(crate) struct Usage {
     waiting: Mutex<()>,
     freed: Condvar,
     /// Held by the thread that evicts records to free space.
-    dropping: Mutex<()>,
+    eviction: Mutex<()>,
     /// Whether a record was rejected since the background thread last checked. A stale value delays reclaiming by one check.
     has_rejected: AtomicBool,
-    pins: Mutex<Vec<Pin>>,
-    deletions: Deletions,
+    pins: Mutex<Vec<PinnedSegment>>,
+    deletions: DeletedRanges,
     /// The latest time at which ages may be measured, as of the last check for clock jumps. That check precedes each round of
     /// retention and compaction; a stale value only delays expiry.
     expiry_time: Mutex<Option<Timestamp>>,
@@ -40,24 +40,24 @@ pub(crate) struct Usage {
 
 /// A segment that was removed from its log but is still referenced by readers.
 #[derive(Debug)]
-struct Pin {
-    readers: Weak<Readers>,
+struct PinnedSegment {
+    readers: Weak<ReaderToken>,
     bytes: u64,
     since: Timestamp,
 }
 
 /// The disk space of removed segments that readers still reference.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pinned {
+pub(crate) struct PinnedSpace {
     pub(crate) bytes: u64,
     /// Time since the oldest of these segments was removed.
     pub(crate) oldest: Option<Duration>,
 }
 
-impl Usage {
+impl DiskUsage {
     /// Creates an empty total with an optional `limit` in bytes.
     pub(crate) fn new(limit: Option<u64>) -> Self {
-        Usage { limit, ..Usage::default() }
+        DiskUsage { limit, ..DiskUsage::default() }
     }
 
     /// Returns the time at which ages are measured: `now`, or an earlier time after a jump of the wall clock.
@@ -82,7 +82,7 @@ impl Usage {
 
     /// Returns whether `size` more bytes fit within the limit.
     #[inline]
-    pub(crate) fn has_room(&self, size: u64) -> bool {
+    pub(crate) fn has_space(&self, size: u64) -> bool {
         self.limit.is_none_or(|limit| self.bytes().saturating_add(size) <= limit)
     }
 
@@ -93,20 +93,20 @@ impl Usage {
     }
 
     /// Blocks until `size` bytes fit, the deadline passes, or `is_cancelled` returns `true` after a
-    /// [wake-up](Usage::wake_all). Returns whether the bytes fit.
-    pub(crate) fn wait_for_room(&self, size: u64, deadline: Option<Instant>, is_over: impl Fn() -> bool) -> bool {
+    /// [wake-up](DiskUsage::wake_all). Returns whether the bytes fit.
+    pub(crate) fn wait_for_space(&self, size: u64, deadline: Option<Instant>, is_cancelled: impl Fn() -> bool) -> bool {
         let mut waiting = self.waiting.lock();
         loop {
-            if self.has_room(size) {
+            if self.has_space(size) {
                 return true;
             }
-            if is_over() {
+            if is_cancelled() {
                 return false;
             }
             match deadline {
                 None => self.freed.wait(&mut waiting),
                 Some(deadline) if self.freed.wait_until(&mut waiting, deadline).timed_out() => {
-                    return self.has_room(size);
+                    return self.has_space(size);
                 }
                 Some(_) => {}
             }
@@ -120,18 +120,18 @@ impl Usage {
     }
 
     /// Takes the eviction lock, waiting for any thread that is evicting records.
-    pub(crate) fn begin_dropping(&self) -> impl Drop + '_ {
-        self.dropping.lock()
+    pub(crate) fn lock_eviction(&self) -> impl Drop + '_ {
+        self.eviction.lock()
     }
 
     /// Builds the error for a record that exceeds the size limit, and records that one was rejected.
     #[cold]
-    pub(crate) fn full(&self) -> Error {
+    pub(crate) fn full_error(&self) -> Error {
         self.has_rejected.store(true, Ordering::Relaxed);
         Error::new(ErrorKind::StoreFull { used: self.bytes(), limit: self.limit.unwrap_or(u64::MAX) })
     }
 
-    /// Returns whether [`full`](Usage::full) has been called since the last call of this method.
+    /// Returns whether [`full_error`](DiskUsage::full_error) has been called since the last call of this method.
     pub(crate) fn take_rejected(&self) -> bool {
         self.has_rejected.swap(false, Ordering::Relaxed)
     }
@@ -161,17 +161,17 @@ impl Usage {
     }
 
     /// Tracks a segment of `bytes` that was removed from its log at `now`, for as long as it has readers.
-    pub(in crate::log) fn pin(&self, readers: Weak<Readers>, bytes: u64, now: Timestamp) {
+    pub(in crate::log) fn pin(&self, readers: Weak<ReaderToken>, bytes: u64, now: Timestamp) {
         if readers.strong_count() > 0 && bytes > 0 {
             let mut pins = self.pins.lock();
             pins.retain(|pin| pin.readers.strong_count() > 0);
-            pins.push(Pin { readers, bytes, since: now });
+            pins.push(PinnedSegment { readers, bytes, since: now });
         }
     }
 
     /// Records that the offsets `deleted` were deleted from the start of a log.
-    pub(in crate::log) fn note_deleted(&self, partition: &TopicPartition, deleted: Range<Offset>) {
-        self.deletions.note(partition, deleted);
+    pub(in crate::log) fn record_deleted(&self, partition: &TopicPartition, deleted: Range<Offset>) {
+        self.deletions.record(partition, deleted);
     }
 
     /// Returns the offsets deleted from the start of each log since the last call, for comparison with the consumed
@@ -181,12 +181,12 @@ impl Usage {
     }
 
     /// Returns the size and age of the removed segments that readers still reference at `now`.
-    pub(crate) fn pinned(&self, now: Timestamp) -> Pinned {
+    pub(crate) fn pinned(&self, now: Timestamp) -> PinnedSpace {
         let mut pins = self.pins.lock();
         pins.retain(|pin| pin.readers.strong_count() > 0);
         let since = pins.iter().map(|pin| pin.since).min();
         let age = |since| Duration::from_millis(u64::try_from(now.saturating_sub(since)).unwrap_or(0));
-        Pinned { bytes: pins.iter().map(|pin| pin.bytes).sum(), oldest: since.map(age) }
+        PinnedSpace { bytes: pins.iter().map(|pin| pin.bytes).sum(), oldest: since.map(age) }
     }
 }
 
@@ -197,41 +197,41 @@ mod tests {
 
     #[test]
     fn unlimited_usage_always_has_space() {
-        let usage = Usage::new(None);
+        let usage = DiskUsage::new(None);
         usage.add(u64::MAX);
-        assert!(usage.has_room(u64::MAX) && usage.wait_for_room(1, None, || false));
+        assert!(usage.has_space(u64::MAX) && usage.wait_for_space(1, None, || false));
     }
 
     #[test]
     fn space_is_available_only_up_to_limit() {
-        let usage = Usage::new(Some(100));
+        let usage = DiskUsage::new(Some(100));
         usage.add(90);
-        assert!(usage.has_room(10) && !usage.has_room(11) && !usage.has_room(u64::MAX));
+        assert!(usage.has_space(10) && !usage.has_space(11) && !usage.has_space(u64::MAX));
         assert_eq!((usage.bytes_to_keep(1), usage.bytes_to_keep(30), usage.bytes_to_keep(101)), (95, 70, 0));
         usage.remove(1);
-        assert!(usage.has_room(11));
-        assert_eq!(usage.full().kind(), &ErrorKind::StoreFull { used: 89, limit: 100 });
+        assert!(usage.has_space(11));
+        assert_eq!(usage.full_error().kind(), &ErrorKind::StoreFull { used: 89, limit: 100 });
     }
 
     #[test]
     fn wait_for_space_returns_on_cancellation_and_deadline() {
-        let usage = Usage::new(Some(100));
+        let usage = DiskUsage::new(Some(100));
         usage.add(100);
-        assert!(!usage.wait_for_room(1, None, || true));
+        assert!(!usage.wait_for_space(1, None, || true));
         #[expect(clippy::disallowed_methods, reason = "the test needs a deadline that has already passed")]
         let now = Instant::now();
-        assert!(!usage.wait_for_room(1, Some(now), || false));
+        assert!(!usage.wait_for_space(1, Some(now), || false));
     }
 
     /// Each round completes only if its wake-up arrives.
     #[test]
     fn freeing_space_always_wakes_waiter() {
-        let usage = Usage::new(Some(1));
+        let usage = DiskUsage::new(Some(1));
         usage.add(1);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 for _ in 0..10_000 {
-                    assert!(usage.wait_for_room(1, None, || false));
+                    assert!(usage.wait_for_space(1, None, || false));
                     usage.add(1);
                 }
             });
@@ -246,15 +246,19 @@ mod tests {
 
     #[test]
     fn removed_segments_count_as_pinned_until_readers_drop() {
-        let (usage, first, second) = (Usage::default(), Arc::new(Readers), Arc::new(Readers));
+        let (usage, first, second) = (DiskUsage::default(), Arc::new(ReaderToken), Arc::new(ReaderToken));
         usage.pin(Weak::new(), 1000, 0);
-        assert_eq!(usage.pinned(0), Pinned::default());
+        assert_eq!(usage.pinned(0), PinnedSpace::default());
         usage.pin(Arc::downgrade(&first), 10, 1000);
         usage.pin(Arc::downgrade(&second), 20, 3000);
-        assert_eq!(usage.pinned(4000), Pinned { bytes: 30, oldest: Some(Duration::from_secs(3)) });
+        assert_eq!(usage.pinned(4000), PinnedSpace { bytes: 30, oldest: Some(Duration::from_secs(3)) });
         drop(first);
-        assert_eq!(usage.pinned(2000), Pinned { bytes: 20, oldest: Some(Duration::ZERO) }, "the clock was set back");
+        assert_eq!(
+            usage.pinned(2000),
+            PinnedSpace { bytes: 20, oldest: Some(Duration::ZERO) },
+            "the clock was set back"
+        );
         drop(second);
-        assert_eq!(usage.pinned(4000), Pinned::default());
+        assert_eq!(usage.pinned(4000), PinnedSpace::default());
     }
 }

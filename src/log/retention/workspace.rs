@@ -14,7 +14,7 @@ const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 const STATE_BYTES_MAX: u64 = 8 << 20;
 
 /// The workspace changes in multiples of this size. A smaller queue is covered by `store.reserve.bytes`.
-const STEP: u64 = 512 << 10;
+const WORKSPACE_STEP_BYTES: u64 = 512 << 10;
 
 /// The workspace is checked whenever a segment has grown by this much.
 const CHECK_BYTES: u64 = 64 << 10;
@@ -35,8 +35,8 @@ impl Log {
     /// Returns the workspace for the current size: an eighth of the log, half for one segment and half for share state.
     fn workspace_for_size(&self) -> u64 {
         let size = self.size();
-        let most = self.config().get_segment_bytes() + STATE_BYTES_MAX;
-        (size / 8).min(most).max(size.min(SEGMENT_BYTES_MIN)) / STEP * STEP
+        let max_bytes = self.config().get_segment_bytes() + STATE_BYTES_MAX;
+        (size / 8).min(max_bytes).max(size.min(SEGMENT_BYTES_MIN)) / WORKSPACE_STEP_BYTES * WORKSPACE_STEP_BYTES
     }
 
     /// Grows the reserve after a queue has grown by `bytes`. If the disk has no space for that, the next append is
@@ -45,7 +45,7 @@ impl Log {
         let end = u64::from(self.view.load().active().written().file_pos);
         let has_crossed_boundary = end % CHECK_BYTES <= bytes as u64;
         if has_crossed_boundary && self.is_queue() {
-            self.place.reserve.grow_workspace(self.workspace_for_size());
+            self.context.reserve.grow_workspace(self.workspace_for_size());
         }
     }
 
@@ -53,6 +53,6 @@ impl Log {
     /// backlog.
     pub(crate) fn workspace(&self) -> u64 {
         let largest = self.view.load().segments().iter().map(|segment| segment.written().file_pos).max();
-        self.workspace_for_size().max(u64::from(largest.unwrap_or(0)) / STEP * STEP)
+        self.workspace_for_size().max(u64::from(largest.unwrap_or(0)) / WORKSPACE_STEP_BYTES * WORKSPACE_STEP_BYTES)
     }
 }

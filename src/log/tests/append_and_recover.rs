@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::checkpoint::Checkpoint;
-use crate::log::{FetchBudget, Log, LogPlace};
+use crate::log::{FetchBudget, Log, LogContext};
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Faults, FaultyDisk, RealDisk, SyncPoint};
@@ -19,12 +19,12 @@ use crate::types::{Durability, Offset, TopicPartition};
 fn open(dir: &Path, config: TopicConfig) -> (Log, Arc<Faults>) {
     let disk = FaultyDisk::default();
     let faults = disk.faults();
-    let place = LogPlace { disk: Arc::new(disk), ..place(dir, config) };
-    (Log::open(place, crate::log::LeftBy::Crash).unwrap().0, faults)
+    let context = LogContext { disk: Arc::new(disk), ..log_context(dir, config) };
+    (Log::open(context, crate::log::LastShutdown::Crash).unwrap().0, faults)
 }
 
-fn place(dir: &Path, config: TopicConfig) -> LogPlace {
-    LogPlace {
+fn log_context(dir: &Path, config: TopicConfig) -> LogContext {
+    LogContext {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk: Arc::new(RealDisk::default()),
@@ -37,7 +37,7 @@ fn place(dir: &Path, config: TopicConfig) -> LogPlace {
     }
 }
 
-fn append(log: &Log, values: &[&[u8]]) -> Result<crate::log::Appended> {
+fn append(log: &Log, values: &[&[u8]]) -> Result<crate::log::AppendInfo> {
     let mut builder = BatchBuilder::new();
     values.iter().for_each(|value| {
         builder.push(1000, None, Some(value), std::iter::empty());
@@ -65,8 +65,8 @@ fn creating_log_on_full_disk_returns_storage_full() {
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultyDisk::default();
     disk.faults().full.store(true, Ordering::SeqCst);
-    let place = LogPlace { disk: Arc::new(disk), ..place(dir.path(), fsync()) };
-    let error = Log::open(place, crate::log::LeftBy::Close).unwrap_err();
+    let log_context = LogContext { disk: Arc::new(disk), ..log_context(dir.path(), fsync()) };
+    let error = Log::open(log_context, crate::log::LastShutdown::Close).unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::StorageFull, "{error}");
 }
 
@@ -152,7 +152,7 @@ fn after_power_cut(dir: &Path, change: impl Fn(&Path)) -> tempfile::TempDir {
     copy
 }
 
-fn cut_file(path: &Path, len: u64) {
+fn truncate_file(path: &Path, len: u64) {
     std::fs::OpenOptions::new().write(true).open(path).unwrap().set_len(len).unwrap();
 }
 
@@ -161,7 +161,7 @@ fn emptied_first_segment_recovers_as_empty_log() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     while !append(&log, &[&[7; 50]]).unwrap().rolled {}
-    let crash = after_power_cut(dir.path(), |dir| cut_file(&dir.join("00000000000000000000.log"), 0));
+    let crash = after_power_cut(dir.path(), |dir| truncate_file(&dir.join("00000000000000000000.log"), 0));
     for _ in 0..2 {
         let (log, _) = open(crash.path(), fsync());
         assert_eq!((log.log_start(), log.log_end()), (0, 0));
@@ -184,10 +184,11 @@ fn gap_in_records_appended_after_import_is_truncated() {
     let half = u64::from(active.written().file_pos) / 2;
     while !append(&log, &[&[7; 50]]).unwrap().rolled {}
     let crash = after_power_cut(dir.path(), |dir| {
-        cut_file(&dir.join(active.path().file_name().unwrap()), half); // at a batch boundary
+        truncate_file(&dir.join(active.path().file_name().unwrap()), half); // at a batch boundary
     });
     let (log, recovery) =
-        Log::open(LogPlace { dir: crash.path().into(), ..log.place.clone() }, crate::log::LeftBy::Crash).unwrap();
+        Log::open(LogContext { dir: crash.path().into(), ..log.context.clone() }, crate::log::LastShutdown::Crash)
+            .unwrap();
     assert!(recovery.cut.is_some());
     assert_eq!(values(&log).len() as Offset, log.log_end());
 }
@@ -221,7 +222,7 @@ fn retention_deletes_sealed_segments_when_roll_fails_on_full_disk() {
     *faults.next_create.lock() = Some(io::ErrorKind::StorageFull);
     assert_eq!(log.enforce_retention(i64::MAX, true).unwrap().segments, 9);
     assert_eq!(log.enforce_retention(i64::MAX, true).unwrap().segments, 1);
-    assert_eq!((log.log_start(), log.size(), log.place.usage.bytes()), (10, 0, 0));
+    assert_eq!((log.log_start(), log.size(), log.context.usage.bytes()), (10, 0, 0));
 }
 
 /// Defends D9.
@@ -330,7 +331,7 @@ fn late_sealing_does_not_move_checkpoint_backwards() {
     log.close().unwrap();
     log.seal_rolled().unwrap(); // requested by the last roll, but runs after the close
     assert_eq!(recovery_point(dir.path()), 5);
-    assert_eq!(Log::open(log.place.clone(), crate::log::LeftBy::Close).unwrap().1.scanned_bytes, 0);
+    assert_eq!(Log::open(log.context.clone(), crate::log::LastShutdown::Close).unwrap().1.scanned_bytes, 0);
 }
 
 #[test]
@@ -361,9 +362,9 @@ fn failed_roll_leaves_no_segment_that_hides_records() {
     assert!(append(&log, &[&[7; 200]]).unwrap().rolled);
     log.close().unwrap();
     // Even if the empty file remained, it must not be mistaken for the segment that contains the record.
-    for left_by in [crate::log::LeftBy::Close, crate::log::LeftBy::Crash] {
+    for left_by in [crate::log::LastShutdown::Close, crate::log::LastShutdown::Crash] {
         std::fs::write(dir.path().join("00000000000000000001.log"), b"").unwrap();
-        let log = Log::open(log.place.clone(), left_by).unwrap().0;
+        let log = Log::open(log.context.clone(), left_by).unwrap().0;
         assert_eq!(values(&log).len(), 3);
         assert_eq!(log.fetch(1, FetchBudget::new(1)).unwrap().decode(true).unwrap().iter().next().unwrap().offset(), 1);
     }
@@ -534,8 +535,8 @@ proptest! {
                 for at_least_one in [true, false] {
                     let fetched = log.fetch(offset, FetchBudget { at_least_one, ..FetchBudget::new(*budget) }).unwrap();
                     let (mut len, mut next_offset) = (0, offset);
-                    for (at, (_, end, size)) in model.iter().filter(|(_, end, _)| offset < *end).enumerate() {
-                        if len + size > *budget && !(at_least_one && at == 0) {
+                    for (index, (_, end, size)) in model.iter().filter(|(_, end, _)| offset < *end).enumerate() {
+                        if len + size > *budget && !(at_least_one && index == 0) {
                             break;
                         }
                         (len, next_offset) = (len + size, *end);
@@ -563,8 +564,8 @@ fn periodic_checkpoint_bounds_recovery_scan() {
     log.checkpoint().unwrap();
     assert_eq!(recovery_point(dir.path()), 6, "too few new bytes to justify a checkpoint");
     drop(log); // without a close, like a kill
-    let place = place(dir.path(), os());
-    let (log, recovery) = Log::open(place, crate::log::LeftBy::Crash).unwrap();
+    let log_context = log_context(dir.path(), os());
+    let (log, recovery) = Log::open(log_context, crate::log::LastShutdown::Crash).unwrap();
     assert!((1..1000).contains(&recovery.scanned_bytes), "{}", recovery.scanned_bytes);
     assert_eq!((log.log_end(), values(&log).len()), (7, 7));
     assert_eq!(values(&log)[6], [8; 100]);
@@ -601,14 +602,17 @@ fn log_mapped_by_reader_reopens_on_full_disk() {
     log.sync_to(1).unwrap();
     drop(log);
     let file = RealDisk::default().open(&dir.path().join("00000000000000000000.log"), OpenMode::Read).unwrap();
-    let reader = FileBytes::of_whole(ReadMode::Mmap, Arc::clone(&file), 20_000).unwrap();
+    let reader = FileBytes::with_fixed_len(ReadMode::Mmap, Arc::clone(&file), 20_000).unwrap();
     assert!(reader.mapped(0..20_000).unwrap().iter().map(|byte| u64::from(*byte)).sum::<u64>() > 0);
     if file.drop_cache().unwrap() {
         return println!("skipped: this file system has no device, or cannot report cached pages");
     }
     let disk = FaultyDisk::default();
     *disk.faults().next_create.lock() = Some(io::ErrorKind::StorageFull); // fails the copy
-    let opened = Log::open(LogPlace { disk: Arc::new(disk), ..place(dir.path(), fsync()) }, crate::log::LeftBy::Crash);
+    let opened = Log::open(
+        LogContext { disk: Arc::new(disk), ..log_context(dir.path(), fsync()) },
+        crate::log::LastShutdown::Crash,
+    );
     let is_left = dir.path().join("thalweg.tmp").exists();
     assert!(!is_left, "a partial copy would use up the remaining space");
     assert_eq!(opened.unwrap().0.high_watermark(), 1);

@@ -6,7 +6,7 @@ use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
 use crate::log::producer::snapshot::{ProducerEntry, snapshot_name, snapshot_offset};
 use crate::log::producer::state::ProducerState;
-use crate::log::{Appended, LeftBy, Log, LogPlace, parse_snapshot};
+use crate::log::{AppendInfo, LastShutdown, Log, LogContext, parse_snapshot};
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Faults, FaultyDisk, RealDisk};
@@ -14,8 +14,8 @@ use crate::types::{Offset, TimestampType, TopicPartition};
 
 const NOW: i64 = 5000;
 
-fn place(dir: &Path, config: TopicConfig) -> LogPlace {
-    LogPlace {
+fn log_context(dir: &Path, config: TopicConfig) -> LogContext {
+    LogContext {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk: Arc::new(RealDisk::default()),
@@ -28,20 +28,20 @@ fn place(dir: &Path, config: TopicConfig) -> LogPlace {
     }
 }
 
-fn open(dir: &Path, left_by: LeftBy) -> Log {
+fn open(dir: &Path, left_by: LastShutdown) -> Log {
     open_with(dir, TopicConfig::new(), left_by)
 }
 
-fn open_with(dir: &Path, config: TopicConfig, left_by: LeftBy) -> Log {
-    Log::open(place(dir, config), left_by).unwrap().0
+fn open_with(dir: &Path, config: TopicConfig, left_by: LastShutdown) -> Log {
+    Log::open(log_context(dir, config), left_by).unwrap().0
 }
 
 /// Returns settings under which a segment holds three or four batches.
-fn small() -> TopicConfig {
+fn small_segments() -> TopicConfig {
     TopicConfig::new().internal_segment_bytes(500)
 }
 
-fn append_of(log: &Log, id: i64, epoch: i16, sequence: i32, count: i32) -> Result<Appended> {
+fn append_from(log: &Log, id: i64, epoch: i16, sequence: i32, count: i32) -> Result<AppendInfo> {
     let mut builder = BatchBuilder::new();
     builder.set_producer(id, epoch, sequence);
     for record in 0..count {
@@ -50,8 +50,8 @@ fn append_of(log: &Log, id: i64, epoch: i16, sequence: i32, count: i32) -> Resul
     log.append(builder.finish(Compression::None, None).unwrap(), NOW)
 }
 
-fn append(log: &Log, sequence: i32) -> Result<Appended> {
-    append_of(log, 7, 0, sequence, 2)
+fn append(log: &Log, sequence: i32) -> Result<AppendInfo> {
+    append_from(log, 7, 0, sequence, 2)
 }
 
 /// Appends `count` batches of two records from sequence 0 on, and returns their offsets.
@@ -61,7 +61,7 @@ fn fill(log: &Log, count: i32) -> Vec<Offset> {
 
 /// Asserts that retries of the last five batches at `offsets` are detected as duplicates, and then appends the next
 /// batch.
-fn assert_remembers(log: &Log, offsets: &[Offset]) {
+fn assert_deduplicates(log: &Log, offsets: &[Offset]) {
     let end = log.log_end();
     let newest = offsets.iter().enumerate().rev().take(5);
     for (at, offset) in newest.rev() {
@@ -94,16 +94,16 @@ fn remove_snapshots(dir: &Path) {
 #[test]
 fn append_enforces_every_sequence_and_epoch_rule() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), LeftBy::Crash);
+    let log = open(dir.path(), LastShutdown::Crash);
     let offsets = fill(&log, 7);
-    assert_remembers(&log, &offsets); // duplicate, older than five, next
-    assert_eq!(append_of(&log, 7, 1, 4, 1).unwrap_err().kafka_code(), 45, "a higher epoch must start at sequence 0");
-    append_of(&log, 7, 1, 0, 1).unwrap();
-    assert_eq!(append_of(&log, 7, 0, 16, 1).unwrap_err().kafka_code(), 47, "a lower epoch must be fenced");
-    assert_eq!(append_of(&log, 7, 1, 2, 1).unwrap_err().kafka_code(), 45, "a sequence gap must be rejected");
-    append_of(&log, 8, 3, 1234, 1).unwrap();
+    assert_deduplicates(&log, &offsets); // duplicate, older than five, next
+    assert_eq!(append_from(&log, 7, 1, 4, 1).unwrap_err().kafka_code(), 45, "a higher epoch must start at sequence 0");
+    append_from(&log, 7, 1, 0, 1).unwrap();
+    assert_eq!(append_from(&log, 7, 0, 16, 1).unwrap_err().kafka_code(), 47, "a lower epoch must be fenced");
+    assert_eq!(append_from(&log, 7, 1, 2, 1).unwrap_err().kafka_code(), 45, "a sequence gap must be rejected");
+    append_from(&log, 8, 3, 1234, 1).unwrap();
     assert_eq!(
-        append_of(&log, 8, 3, 1234, 1).unwrap().base_offset,
+        append_from(&log, 8, 3, 1234, 1).unwrap().base_offset,
         17,
         "an unknown producer may start at any sequence"
     );
@@ -113,33 +113,37 @@ fn append_enforces_every_sequence_and_epoch_rule() {
     builder.push(1000, None, None, std::iter::empty());
     log.append(builder.finish(Compression::None, None).unwrap(), NOW).unwrap();
     assert_eq!(
-        append_of(&log, 9, 0, 1, 1).unwrap_err().kafka_code(),
+        append_from(&log, 9, 0, 1, 1).unwrap_err().kafka_code(),
         48,
         "a non-transactional batch must be rejected during a transaction"
     );
-    assert_eq!(append_of(&log, -1, -1, -1, 1).unwrap().base_offset, 19, "a batch without a producer id is not checked");
+    assert_eq!(
+        append_from(&log, -1, -1, -1, 1).unwrap().base_offset,
+        19,
+        "a batch without a producer id is not checked"
+    );
     assert!(log.check_failure().is_ok());
 }
 
 #[test]
 fn wrapped_sequences_are_deduplicated_after_reopen() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), LeftBy::Crash);
-    let first = append_of(&log, 7, 0, i32::MAX, 3).unwrap();
-    let second = append_of(&log, 7, 0, 2, 1).unwrap();
+    let log = open(dir.path(), LastShutdown::Crash);
+    let first = append_from(&log, 7, 0, i32::MAX, 3).unwrap();
+    let second = append_from(&log, 7, 0, 2, 1).unwrap();
     log.close().unwrap();
     drop(log);
-    let log = open(dir.path(), LeftBy::Close);
-    assert_eq!(append_of(&log, 7, 0, i32::MAX, 3).unwrap().base_offset, first.base_offset);
-    assert_eq!(append_of(&log, 7, 0, 2, 1).unwrap().base_offset, second.base_offset);
-    assert_eq!(append_of(&log, 7, 0, 3, 1).unwrap().base_offset, 4);
+    let log = open(dir.path(), LastShutdown::Close);
+    assert_eq!(append_from(&log, 7, 0, i32::MAX, 3).unwrap().base_offset, first.base_offset);
+    assert_eq!(append_from(&log, 7, 0, 2, 1).unwrap().base_offset, second.base_offset);
+    assert_eq!(append_from(&log, 7, 0, 3, 1).unwrap().base_offset, 4);
 }
 
 #[test]
 fn duplicate_returns_log_append_time_of_original() {
     let dir = tempfile::tempdir().unwrap();
     let config = TopicConfig::new().message_timestamp_type(TimestampType::LogAppendTime);
-    let log = open_with(dir.path(), config, LeftBy::Crash);
+    let log = open_with(dir.path(), config, LastShutdown::Crash);
     append(&log, 0).unwrap();
     let mut builder = BatchBuilder::new();
     builder.set_producer(7, 0, 0);
@@ -163,20 +167,29 @@ fn retry_of_failed_append_is_not_a_duplicate() {
 fn open_faulty(dir: &Path) -> (Log, Arc<Faults>) {
     let disk = FaultyDisk::default();
     let faults = disk.faults();
-    (Log::open(LogPlace { disk: Arc::new(disk), ..place(dir, small()) }, LeftBy::Crash).unwrap().0, faults)
+    (
+        Log::open(LogContext { disk: Arc::new(disk), ..log_context(dir, small_segments()) }, LastShutdown::Crash)
+            .unwrap()
+            .0,
+        faults,
+    )
 }
 
 /// A snapshot that is temporarily unreadable must not be treated as damaged or missing.
 #[test]
 fn transient_read_error_does_not_discard_snapshot() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), LeftBy::Crash);
+    let log = open(dir.path(), LastShutdown::Crash);
     let first = append(&log, 0).unwrap();
     log.close().unwrap();
     drop(log);
     let disk = FaultyDisk::default();
     let faults = disk.faults();
-    let (log, _) = Log::open(LogPlace { disk: Arc::new(disk), ..place(dir.path(), small()) }, LeftBy::Close).unwrap();
+    let (log, _) = Log::open(
+        LogContext { disk: Arc::new(disk), ..log_context(dir.path(), small_segments()) },
+        LastShutdown::Close,
+    )
+    .unwrap();
     *faults.next_len.lock() = Some(std::io::ErrorKind::OutOfMemory);
     let error = append(&log, 0).unwrap_err();
     assert!(error.is_retriable(), "{error}");
@@ -188,19 +201,19 @@ fn transient_read_error_does_not_discard_snapshot() {
 #[test]
 fn last_five_batches_are_deduplicated_after_clean_close() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), LeftBy::Crash);
+    let log = open(dir.path(), LastShutdown::Crash);
     let mut offsets = fill(&log, 7);
     log.close().unwrap();
     assert_eq!(snapshot_files(dir.path()), [14]);
     drop(log);
     for _ in 0..3 {
-        let log = open(dir.path(), LeftBy::Close);
-        assert_remembers(&log, &offsets);
+        let log = open(dir.path(), LastShutdown::Close);
+        assert_deduplicates(&log, &offsets);
         offsets.push(log.log_end() - 2);
         log.close().unwrap();
     }
     assert_eq!(snapshot_files(dir.path()), [20]);
-    open(dir.path(), LeftBy::Close).close().unwrap();
+    open(dir.path(), LastShutdown::Close).close().unwrap();
     assert_eq!(snapshot_files(dir.path()), [20], "no new snapshot is needed without appends");
     assert!(parse_snapshot(&std::fs::read(dir.path().join(snapshot_name(20))).unwrap()).is_ok());
 }
@@ -208,13 +221,13 @@ fn last_five_batches_are_deduplicated_after_clean_close() {
 /// The original batch is appended before a crash, and its retry after it.
 #[test]
 fn last_five_batches_are_deduplicated_after_crash() {
-    for (config, seals) in [(TopicConfig::new(), false), (small(), true), (small(), false)] {
+    for (config, seals) in [(TopicConfig::new(), false), (small_segments(), true), (small_segments(), false)] {
         let dir = tempfile::tempdir().unwrap();
         let mut offsets = Vec::new();
         for round in 0..3 {
-            let log = open_with(dir.path(), config.clone(), LeftBy::Crash);
+            let log = open_with(dir.path(), config.clone(), LastShutdown::Crash);
             if round > 0 {
-                assert_remembers(&log, &offsets);
+                assert_deduplicates(&log, &offsets);
                 offsets.push(log.log_end() - 2);
             }
             for _ in 0..7 {
@@ -235,7 +248,7 @@ fn last_five_batches_are_deduplicated_after_crash() {
 
 #[test]
 fn producer_state_is_replayed_when_snapshots_are_unusable() {
-    let spoil: [fn(&Path); 4] = [
+    let corrupt: [fn(&Path); 4] = [
         remove_snapshots,
         |dir| {
             for offset in snapshot_files(dir) {
@@ -256,52 +269,52 @@ fn producer_state_is_replayed_when_snapshots_are_unusable() {
             std::fs::copy(dir.join(snapshot_name(newest)), dir.join(snapshot_name(1000))).unwrap();
         },
     ];
-    for (at, spoil) in spoil.into_iter().enumerate() {
+    for (at, corrupt) in corrupt.into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
-        let log = open_with(dir.path(), small(), LeftBy::Crash);
+        let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
         let offsets = fill(&log, 20);
         log.seal_rolled().unwrap();
         drop(log);
-        spoil(dir.path());
-        let log = open_with(dir.path(), small(), LeftBy::Crash);
+        corrupt(dir.path());
+        let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
         assert!(!snapshot_files(dir.path()).contains(&1000), "{at}");
-        assert_remembers(&log, &offsets);
+        assert_deduplicates(&log, &offsets);
     }
 }
 
 #[test]
 fn clean_close_after_crash_preserves_unloaded_producer_state() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), LeftBy::Crash);
+    let log = open(dir.path(), LastShutdown::Crash);
     let offsets = fill(&log, 7);
     drop(log);
     assert!(snapshot_files(dir.path()).is_empty());
-    open(dir.path(), LeftBy::Crash).close().unwrap();
+    open(dir.path(), LastShutdown::Crash).close().unwrap();
     assert_eq!(snapshot_files(dir.path()), [0]);
-    assert_remembers(&open(dir.path(), LeftBy::Close), &offsets);
+    assert_deduplicates(&open(dir.path(), LastShutdown::Close), &offsets);
     // Negative control: after a clean close, a log without snapshots is assumed to have no producers, as in Kafka.
     remove_snapshots(dir.path());
-    let log = open(dir.path(), LeftBy::Crash);
+    let log = open(dir.path(), LastShutdown::Crash);
     log.close().unwrap();
     drop(log);
     remove_snapshots(dir.path());
-    assert!(!append(&open(dir.path(), LeftBy::Close), 0).unwrap().is_duplicate);
+    assert!(!append(&open(dir.path(), LastShutdown::Close), 0).unwrap().is_duplicate);
 }
 
 #[test]
 fn log_without_producers_has_no_snapshot_and_damaged_one_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open_with(dir.path(), small(), LeftBy::Crash);
+    let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
     for _ in 0..20 {
-        append_of(&log, -1, -1, -1, 1).unwrap();
+        append_from(&log, -1, -1, -1, 1).unwrap();
     }
     log.close().unwrap();
     drop(log);
-    open_with(dir.path(), small(), LeftBy::Close).close().unwrap();
+    open_with(dir.path(), small_segments(), LastShutdown::Close).close().unwrap();
     assert!(snapshot_files(dir.path()).is_empty());
     let damaged = dir.path().join(snapshot_name(20));
     std::fs::write(&damaged, b"damaged").unwrap();
-    open_with(dir.path(), small(), LeftBy::Close);
+    open_with(dir.path(), small_segments(), LastShutdown::Close);
     assert!(!damaged.exists());
 }
 
@@ -309,11 +322,11 @@ fn log_without_producers_has_no_snapshot_and_damaged_one_is_deleted() {
 fn producer_state_survives_deletion_of_its_records() {
     for crashes in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let log = open_with(dir.path(), small(), LeftBy::Crash);
+        let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
         let offsets = fill(&log, 7);
         let end = log.log_end();
         // A large batch forces a roll, so that all of the producer's segments can be deleted.
-        append_of(&log, -1, -1, -1, 8).unwrap();
+        append_from(&log, -1, -1, -1, 8).unwrap();
         let rolled_end = log.log_end();
         log.sync_to(rolled_end).unwrap();
         assert_eq!(log.delete_records(end, NOW).unwrap(), end);
@@ -324,7 +337,8 @@ fn producer_state_survives_deletion_of_its_records() {
             log.close().unwrap();
         }
         drop(log);
-        let log = open_with(dir.path(), small(), if crashes { LeftBy::Crash } else { LeftBy::Close });
+        let log =
+            open_with(dir.path(), small_segments(), if crashes { LastShutdown::Crash } else { LastShutdown::Close });
         assert!(append(&log, 12).unwrap().is_duplicate, "crashes: {crashes}");
         let again = append(&log, 4).unwrap();
         assert_eq!((again.is_duplicate, again.base_offset), (true, offsets[2]));
@@ -335,52 +349,52 @@ fn producer_state_survives_deletion_of_its_records() {
 #[test]
 fn retry_after_crash_and_delete_records_is_a_duplicate() {
     let dir = tempfile::tempdir().unwrap();
-    let offsets = fill(&open(dir.path(), LeftBy::Close), 3);
-    let log = open(dir.path(), LeftBy::Crash);
+    let offsets = fill(&open(dir.path(), LastShutdown::Close), 3);
+    let log = open(dir.path(), LastShutdown::Crash);
     log.delete_records(log.log_end(), NOW).unwrap();
     assert_eq!(log.size(), 0);
-    assert_remembers(&log, &offsets);
+    assert_deduplicates(&log, &offsets);
 }
 
 #[test]
 fn unloaded_producer_state_survives_retention() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open_with(dir.path(), small(), LeftBy::Crash);
+    let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
     let offsets = fill(&log, 7);
     log.seal_rolled().unwrap();
     drop(log);
-    let log = open_with(dir.path(), small().retention_bytes(Some(0)), LeftBy::Crash);
+    let log = open_with(dir.path(), small_segments().retention_bytes(Some(0)), LastShutdown::Crash);
     assert!(log.enforce_retention(NOW, true).unwrap().segments > 1);
     assert_eq!(log.log_start(), log.log_end());
     drop(log);
-    assert_remembers(&open_with(dir.path(), small(), LeftBy::Crash), &offsets);
+    assert_deduplicates(&open_with(dir.path(), small_segments(), LastShutdown::Crash), &offsets);
 }
 
 #[test]
 fn truncation_deletes_snapshots_beyond_log_end() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), LeftBy::Crash);
+    let log = open(dir.path(), LastShutdown::Crash);
     let offsets = fill(&log, 7);
     let five = log.size() as usize / 7 * 5;
     drop(log);
     // Combine the snapshot of a longer log with a log that lacks the last two batches.
     let state = std::fs::read(dir.path().join("00000000000000000000.log")).unwrap();
-    let longer = open(dir.path(), LeftBy::Crash);
-    append_of(&longer, 7, 0, 14, 1).unwrap();
+    let longer = open(dir.path(), LastShutdown::Crash);
+    append_from(&longer, 7, 0, 14, 1).unwrap();
     longer.close().unwrap();
     drop(longer);
     assert_eq!(snapshot_files(dir.path()), [15]);
     std::fs::remove_file(dir.path().join("thalweg-checkpoint")).unwrap();
     std::fs::write(dir.path().join("00000000000000000000.log"), &state[..five]).unwrap();
-    let log = open(dir.path(), LeftBy::Close);
+    let log = open(dir.path(), LastShutdown::Close);
     assert_eq!(log.log_end(), 10);
-    assert_remembers(&log, &offsets[..5]);
+    assert_deduplicates(&log, &offsets[..5]);
 }
 
 #[test]
 fn snapshot_write_failure_does_not_fail_close() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open_with(dir.path(), small(), LeftBy::Crash);
+    let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
     let in_the_way = dir.path().join(snapshot_name(14));
     std::fs::create_dir(&in_the_way).unwrap();
     let offsets = fill(&log, 7);
@@ -389,18 +403,18 @@ fn snapshot_write_failure_does_not_fail_close() {
     assert!(in_the_way.is_dir());
     std::fs::remove_dir(in_the_way).unwrap();
     assert_eq!(snapshot_files(dir.path()), [12], "only the snapshot of the last roll should exist");
-    assert_remembers(&open_with(dir.path(), small(), LeftBy::Close), &offsets);
+    assert_deduplicates(&open_with(dir.path(), small_segments(), LastShutdown::Close), &offsets);
 }
 
 #[test]
 fn producers_expire_by_append_time_not_record_timestamp() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), LeftBy::Crash);
+    let log = open(dir.path(), LastShutdown::Crash);
     append(&log, 0).unwrap(); // its timestamps are from 1970
     assert_eq!(log.expire_producers(NOW + 999, 1000), 0);
     log.close().unwrap();
     drop(log);
-    let log = open(dir.path(), LeftBy::Close);
+    let log = open(dir.path(), LastShutdown::Close);
     assert_eq!(log.expire_producers(NOW + 1000, 1000), 0, "the state is not loaded yet");
     assert!(append(&log, 0).unwrap().is_duplicate);
     assert_eq!(log.expire_producers(NOW + 1000, 1000), 1);
@@ -408,30 +422,31 @@ fn producers_expire_by_append_time_not_record_timestamp() {
 }
 
 /// Returns the producer state without the time of the last append, which a replay cannot recover.
-fn known(log: &Log) -> Vec<ProducerEntry> {
-    let mut known = log.known_producers();
-    known.iter_mut().for_each(|entry| entry.state.seen = 0);
-    known
+fn producer_state(log: &Log) -> Vec<ProducerEntry> {
+    let mut producer_state = log.known_producers();
+    producer_state.iter_mut().for_each(|entry| entry.state.last_append_time = 0);
+    producer_state
 }
 
 #[test]
 fn backup_preserves_producer_state() {
-    for (config, closes) in [(small(), false), (small(), true), (TopicConfig::new(), false), (TopicConfig::new(), true)]
+    for (config, closes) in
+        [(small_segments(), false), (small_segments(), true), (TopicConfig::new(), false), (TopicConfig::new(), true)]
     {
         let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let mut log = open_with(dir.path(), config.clone(), LeftBy::Crash);
+        let mut log = open_with(dir.path(), config.clone(), LastShutdown::Crash);
         let offsets = fill(&log, 7);
         log.sync_to(log.log_end()).unwrap(); // a backup has only visible records
         if closes {
             log.close().unwrap();
             drop(log);
-            log = open_with(dir.path(), config.clone(), LeftBy::Close);
+            log = open_with(dir.path(), config.clone(), LastShutdown::Close);
         }
         log.copy_to(target.path()).unwrap();
-        let copy = open_with(target.path(), config, LeftBy::Close);
+        let copy = open_with(target.path(), config, LastShutdown::Close);
         assert_eq!(snapshot_files(target.path()).len(), 1);
-        assert_remembers(&copy, &offsets);
-        assert_remembers(&log, &offsets);
+        assert_deduplicates(&copy, &offsets);
+        assert_deduplicates(&log, &offsets);
     }
 }
 
@@ -450,11 +465,11 @@ fn replay_of_kafka_logs_matches_kafka_snapshots() {
         remove_snapshots(without.path());
         let bytes = std::fs::read(fixture.join(snapshot_name(newest))).unwrap();
         let mut kafkas = parse_snapshot(&bytes).unwrap();
-        kafkas.iter_mut().for_each(|entry| entry.state.seen = 0);
-        let log = open(with.path(), LeftBy::Crash);
+        kafkas.iter_mut().for_each(|entry| entry.state.last_append_time = 0);
+        let log = open(with.path(), LastShutdown::Crash);
         assert_eq!(log.log_end(), newest, "{}", fixture.display());
-        assert_eq!(known(&log), kafkas, "{}", fixture.display());
-        let replayed = known(&open(without.path(), LeftBy::Crash));
+        assert_eq!(producer_state(&log), kafkas, "{}", fixture.display());
+        let replayed = producer_state(&open(without.path(), LastShutdown::Crash));
         assert_eq!(replayed.len(), kafkas.len(), "{}", fixture.display());
         for (replayed, kafkas) in replayed.iter().zip(&kafkas) {
             let (ours, theirs) = (&replayed.state, &kafkas.state);
@@ -474,9 +489,9 @@ fn replay_of_kafka_logs_matches_kafka_snapshots() {
 #[cfg_attr(not(unix), ignore = "Kafka is started by a shell script")]
 fn kafka_dump_tool_reads_thalweg_snapshots() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), LeftBy::Crash);
+    let log = open(dir.path(), LastShutdown::Crash);
     fill(&log, 7);
-    append_of(&log, 8, 3, 1234, 1).unwrap();
+    append_from(&log, 8, 3, 1234, 1).unwrap();
     log.close().unwrap();
     let path = dir.path().join(snapshot_name(15));
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka/run.sh");
@@ -509,17 +524,18 @@ fn producer_state_matches_log_after_any_power_cut() {
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
     let disk = SimulatedDisk::new();
-    let config = small().durability(crate::types::Durability::Fsync);
-    let place = |dir: &Path, disk: Arc<dyn crate::sys::Disk>| LogPlace { disk, ..place(dir, config.clone()) };
+    let config = small_segments().durability(crate::types::Durability::Fsync);
+    let log_context =
+        |dir: &Path, disk: Arc<dyn crate::sys::Disk>| LogContext { disk, ..log_context(dir, config.clone()) };
     let mut closed_at = Vec::new();
     let mut sequence = 0;
-    for life in 0..2_i64 {
-        let left_by = if life == 0 { LeftBy::Crash } else { LeftBy::Close };
-        let (log, _) = Log::open(place(&data, Arc::new(disk.clone())), left_by).unwrap();
+    for session in 0..2_i64 {
+        let left_by = if session == 0 { LastShutdown::Crash } else { LastShutdown::Close };
+        let (log, _) = Log::open(log_context(&data, Arc::new(disk.clone())), left_by).unwrap();
         for at in 0..9 {
             let appended = append(&log, sequence).unwrap();
             log.sync_to(appended.end).unwrap();
-            append_of(&log, 8 + at % 3, 0, (at / 3 + life * 3) as i32, 1).unwrap();
+            append_from(&log, 8 + at % 3, 0, (at / 3 + session * 3) as i32, 1).unwrap();
             sequence += 2;
         }
         log.close().unwrap();
@@ -535,15 +551,19 @@ fn producer_state_matches_log_after_any_power_cut() {
                 continue;
             }
             // The marker of a clean shutdown can be durable only once a close has finished.
-            for left_by in if closed_at.contains(&at) { &[LeftBy::Crash, LeftBy::Close][..] } else { &[LeftBy::Crash] }
-            {
+            for left_by in if closed_at.contains(&at) {
+                &[LastShutdown::Crash, LastShutdown::Close][..]
+            } else {
+                &[LastShutdown::Crash]
+            } {
                 copy(&after, &control);
-                let log = Log::open(place(&control, Arc::new(RealDisk::default())), *left_by).unwrap().0;
-                let found = known(&log);
+                let log = Log::open(log_context(&control, Arc::new(RealDisk::default())), *left_by).unwrap().0;
+                let found = producer_state(&log);
                 drop(log);
                 remove_snapshots(&control);
-                let log = Log::open(place(&control, Arc::new(RealDisk::default())), LeftBy::Crash).unwrap().0;
-                assert_eq!(found, known(&log), "{cut} {left_by:?}");
+                let log =
+                    Log::open(log_context(&control, Arc::new(RealDisk::default())), LastShutdown::Crash).unwrap().0;
+                assert_eq!(found, producer_state(&log), "{cut} {left_by:?}");
                 states += 1;
                 std::fs::remove_dir_all(&control).unwrap();
             }

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
 use crate::log::flush::checkpoint::Checkpoint;
-use crate::log::{FetchBudget, LeftBy, Log, LogPlace, PartitionRecovery};
+use crate::log::{FetchBudget, LastShutdown, Log, LogContext, PartitionRecovery};
 use crate::record::{BatchBuilder, Compression};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::{Arc, Ordering};
@@ -19,9 +19,9 @@ fn config() -> TopicConfig {
     TopicConfig::new().internal_segment_bytes(CAPACITY).preallocate(true)
 }
 
-fn place(dir: &Path, disk: Arc<dyn Disk>, config: TopicConfig) -> LogPlace {
+fn log_context(dir: &Path, disk: Arc<dyn Disk>, config: TopicConfig) -> LogContext {
     let (partition, open_files) = (TopicPartition::new("t", 0), OpenFiles::new(4, 4));
-    LogPlace {
+    LogContext {
         partition,
         dir: dir.into(),
         disk,
@@ -37,21 +37,21 @@ fn place(dir: &Path, disk: Arc<dyn Disk>, config: TopicConfig) -> LogPlace {
 fn open(dir: &Path, config: TopicConfig) -> (Log, Arc<Faults>) {
     let disk = FaultyDisk::default();
     let faults = disk.faults();
-    let (log, recovery) = Log::open(place(dir, Arc::new(disk), config), LeftBy::Crash).unwrap();
+    let (log, recovery) = Log::open(log_context(dir, Arc::new(disk), config), LastShutdown::Crash).unwrap();
     assert!(recovery.cut.is_none() && recovery.damage.is_none(), "{recovery:?}");
     (log, faults)
 }
 
 /// Reopens the files in `dir` on the real disk.
-fn open_left(dir: &Path, config: TopicConfig, left_by: LeftBy) -> (Log, PartitionRecovery) {
-    Log::open(place(dir, Arc::new(RealDisk::default()), config), left_by).unwrap()
+fn reopen(dir: &Path, config: TopicConfig, left_by: LastShutdown) -> (Log, PartitionRecovery) {
+    Log::open(log_context(dir, Arc::new(RealDisk::default()), config), left_by).unwrap()
 }
 
 fn value(offset: Offset) -> Vec<u8> {
     vec![offset as u8 + 1; 200]
 }
 
-fn append(log: &Log, value: &[u8]) -> Result<crate::log::Appended> {
+fn append(log: &Log, value: &[u8]) -> Result<crate::log::AppendInfo> {
     let mut builder = BatchBuilder::new();
     builder.push(1000, None, Some(value), std::iter::empty());
     log.append(builder.finish(Compression::None, None).unwrap(), 1000)
@@ -78,7 +78,7 @@ fn check_values(log: &Log, count: Offset) {
     assert_eq!(values(log), (0..count).map(value).collect::<Vec<_>>());
 }
 
-fn lens(dir: &Path) -> Vec<u64> {
+fn file_lens(dir: &Path) -> Vec<u64> {
     let entries = RealDisk::default().list(dir).unwrap();
     entries.iter().filter(|entry| entry.name.ends_with(".log")).map(|entry| entry.len).collect()
 }
@@ -105,20 +105,20 @@ fn write_at(dir: &Path, bytes: &[u8], pos: u64) {
 fn active_segment_is_preallocated_and_sealed_segments_are_trimmed() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), config());
-    assert_eq!(lens(dir.path()), [0], "an unused partition should not be preallocated");
+    assert_eq!(file_lens(dir.path()), [0], "an unused partition should not be preallocated");
     fill(&log, 1);
-    assert_eq!((lens(dir.path()), log.size()), (vec![CAPACITY], sizes(&log)[0]));
+    assert_eq!((file_lens(dir.path()), log.size()), (vec![CAPACITY], sizes(&log)[0]));
     fill(&log, 3);
-    assert_eq!(lens(dir.path()), [CAPACITY, CAPACITY], "a rolled segment is trimmed only when it is sealed");
+    assert_eq!(file_lens(dir.path()), [CAPACITY, CAPACITY], "a rolled segment is trimmed only when it is sealed");
     log.seal_rolled().unwrap();
-    assert_eq!(lens(dir.path()), [sizes(&log)[0], CAPACITY]);
+    assert_eq!(file_lens(dir.path()), [sizes(&log)[0], CAPACITY]);
     log.close().unwrap();
-    assert_eq!(lens(dir.path()), sizes(&log));
-    let (log, recovery) = open_left(dir.path(), config(), LeftBy::Close);
-    assert_eq!((recovery.scanned_bytes, lens(dir.path())), (0, sizes(&log)));
+    assert_eq!(file_lens(dir.path()), sizes(&log));
+    let (log, recovery) = reopen(dir.path(), config(), LastShutdown::Close);
+    assert_eq!((recovery.scanned_bytes, file_lens(dir.path())), (0, sizes(&log)));
     fill(&log, 1);
     assert_eq!(
-        lens(dir.path()),
+        file_lens(dir.path()),
         [sizes(&log)[0], CAPACITY],
         "the first append after reopening should preallocate again"
     );
@@ -128,20 +128,20 @@ fn active_segment_is_preallocated_and_sealed_segments_are_trimmed() {
 
 #[test]
 fn kill_at_any_point_loses_no_record_and_reports_no_damage() {
-    let ways = [LeftBy::Crash, LeftBy::Kill].map(|left_by| (Durability::Os, left_by));
-    for (durability, left_by) in ways.into_iter().chain([(Durability::Fsync, LeftBy::Crash)]) {
+    let ways = [LastShutdown::Crash, LastShutdown::Kill].map(|left_by| (Durability::Os, left_by));
+    for (durability, left_by) in ways.into_iter().chain([(Durability::Fsync, LastShutdown::Crash)]) {
         let dir = tempfile::tempdir().unwrap();
         let config = config().durability(durability);
         let (mut log, _) = open(dir.path(), config.clone());
         let check = |end: Offset| {
             let left = copy(dir.path());
-            let (log, recovery) = open_left(left.path(), config.clone(), left_by);
+            let (log, recovery) = reopen(left.path(), config.clone(), left_by);
             assert!(recovery.cut.is_none() && recovery.damage.is_none(), "{recovery:?}");
-            assert_eq!((lens(left.path()), log.log_end()), (sizes(&log), end));
+            assert_eq!((file_lens(left.path()), log.log_end()), (sizes(&log), end));
             check_values(&log, end);
             fill(&log, 5);
             log.close().unwrap();
-            let (log, recovery) = open_left(left.path(), config.clone(), LeftBy::Close);
+            let (log, recovery) = reopen(left.path(), config.clone(), LastShutdown::Close);
             assert_eq!(recovery.scanned_bytes, 0);
             check_values(&log, end + 5);
         };
@@ -154,7 +154,7 @@ fn kill_at_any_point_loses_no_record_and_reports_no_damage() {
                 3 if end % 2 == 0 => {
                     log.close().unwrap();
                     check(end);
-                    log = open_left(dir.path(), config.clone(), LeftBy::Close).0;
+                    log = reopen(dir.path(), config.clone(), LastShutdown::Close).0;
                 }
                 _ => {}
             }
@@ -168,34 +168,34 @@ fn kill_at_any_point_loses_no_record_and_reports_no_damage() {
 /// Defends D1.
 #[test]
 fn crash_at_any_operation_keeps_acknowledged_records() {
-    end_anywhere(LeftBy::Crash, &config());
-    end_anywhere(LeftBy::Kill, &config().durability(Durability::Interval));
+    crash_at_every_operation(LastShutdown::Crash, &config());
+    crash_at_every_operation(LastShutdown::Kill, &config().durability(Durability::Interval));
 }
 
-fn end_anywhere(left_by: LeftBy, config: &TopicConfig) {
+fn crash_at_every_operation(left_by: LastShutdown, config: &TopicConfig) {
     let mut ends = 0;
     for stop in 0.. {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open(dir.path(), config.clone());
-        faults.breaks.store(true, Ordering::SeqCst);
+        faults.keeps_failing.store(true, Ordering::SeqCst);
         *faults.changes_left.lock() = Some(stop);
-        let mut promised = 0;
+        let mut acknowledged = 0;
         for offset in 0..12 {
             if append(&log, &value(offset)).is_err() || log.sync_to(offset + 1).is_err() {
                 break;
             }
-            promised = offset + 1;
+            acknowledged = offset + 1;
         }
         let closed = log.close().is_ok();
         drop(log);
         for _ in 0..2 {
-            let (log, recovery) = open_left(dir.path(), config.clone(), left_by);
-            assert!(recovery.damage.is_none() && promised <= log.log_end(), "{stop}: {recovery:?}");
+            let (log, recovery) = reopen(dir.path(), config.clone(), left_by);
+            assert!(recovery.damage.is_none() && acknowledged <= log.log_end(), "{stop}: {recovery:?}");
             check_values(&log, log.log_end());
-            assert_eq!(lens(dir.path()), sizes(&log), "{stop}");
+            assert_eq!(file_lens(dir.path()), sizes(&log), "{stop}");
         }
         ends += 1;
-        if closed && promised == 12 {
+        if closed && acknowledged == 12 {
             break;
         }
     }
@@ -206,21 +206,21 @@ fn end_anywhere(left_by: LeftBy, config: &TopicConfig) {
 fn failed_preallocation_rejects_append_and_leaves_files_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
-    let refused = |offset| {
+    let assert_rejected = |offset| {
         for kind in [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded] {
-            let before = lens(dir.path());
+            let before = file_lens(dir.path());
             *faults.next_reserve.lock() = Some(kind);
             let error = append(&log, &value(offset)).unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::StorageFull), "{error}");
-            assert_eq!(lens(dir.path()), before);
+            assert_eq!(file_lens(dir.path()), before);
         }
     };
-    refused(0);
+    assert_rejected(0);
     fill(&log, 3);
     log.seal_rolled().unwrap();
-    refused(3); // needs a roll
+    assert_rejected(3); // needs a roll
     fill(&log, 1);
-    assert_eq!(lens(dir.path()), [sizes(&log)[0], CAPACITY].map(|len| len.max(CAPACITY)));
+    assert_eq!(file_lens(dir.path()), [sizes(&log)[0], CAPACITY].map(|len| len.max(CAPACITY)));
     log.close().unwrap();
     check_values(&log, 4);
 }
@@ -229,11 +229,11 @@ fn failed_preallocation_rejects_append_and_leaves_files_unchanged() {
 fn appends_work_without_file_system_support_for_preallocation() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
-    faults.reserves_nothing.store(true, Ordering::SeqCst);
+    faults.preallocation_unsupported.store(true, Ordering::SeqCst);
     for end in 1..=8 {
         fill(&log, 1);
         assert!(
-            lens(dir.path()).iter().all(|len| *len <= CAPACITY),
+            file_lens(dir.path()).iter().all(|len| *len <= CAPACITY),
             "zeros written ahead must not exceed the capacity"
         );
         log.sync_to(end).unwrap();
@@ -249,22 +249,22 @@ fn failed_write_trims_tail_and_its_bytes_never_reappear() {
     fill(&log, 1);
     *faults.next_write.lock() = Some(io::ErrorKind::StorageFull);
     append(&log, &[9; 600]).unwrap_err();
-    assert_eq!(lens(dir.path()), sizes(&log));
+    assert_eq!(file_lens(dir.path()), sizes(&log));
     let half = copy(dir.path());
     fill(&log, 1);
     log.sync_to(2).unwrap();
     check_values(&log, 2);
     drop(log);
-    let (log, recovery) = open_left(dir.path(), config(), LeftBy::Crash);
+    let (log, recovery) = reopen(dir.path(), config(), LastShutdown::Crash);
     assert!(recovery.cut.is_none());
     check_values(&log, 2);
 
     // The power failed before the new length was durable, so the partial batch and the preallocated tail are back.
-    let size = lens(half.path())[0];
+    let size = file_lens(half.path())[0];
     write_at(half.path(), &std::fs::read(segment_path(dir.path(), 0, SegmentFile::Log)).unwrap()[..150], size);
     write_at(half.path(), &[0], CAPACITY - 1);
-    let (log, _) = open_left(half.path(), config(), LeftBy::Crash);
-    assert_eq!((log.log_end(), lens(half.path())), (1, vec![size]));
+    let (log, _) = reopen(half.path(), config(), LastShutdown::Crash);
+    assert_eq!((log.log_end(), file_lens(half.path())), (1, vec![size]));
     check_values(&log, 1);
 }
 
@@ -283,10 +283,10 @@ fn torn_batch_is_truncated_without_quarantining_preallocated_tail() {
         if let Some(at) = flipped {
             write_at(left.path(), &[!bytes[at]], at as u64);
         }
-        let (log, recovery) = open_left(left.path(), large.clone(), LeftBy::Crash);
+        let (log, recovery) = reopen(left.path(), large.clone(), LastShutdown::Crash);
         let cut = recovery.cut.unwrap();
         let expected = written.next_multiple_of(4096) - size;
-        assert_eq!((cut.bytes, log.log_end(), lens(left.path())), (expected as u64, 1, vec![size as u64]));
+        assert_eq!((cut.bytes, log.log_end(), file_lens(left.path())), (expected as u64, 1, vec![size as u64]));
         let kept: Vec<_> = cut.kept_in.iter().map(|path| std::fs::metadata(path).unwrap().len()).collect();
         assert_eq!(kept, flipped.map(|_| expected as u64).as_slice(), "{written}");
         assert_eq!(recovery.scanned_bytes, written.next_multiple_of(4096) as u64);
@@ -300,17 +300,17 @@ fn preallocated_only_segments_after_truncation_are_not_quarantined() {
     fill(&log, 3);
     log.roll(&mut log.writer.lock()).unwrap(); // the new file happens to survive
     drop(log);
-    let half = sizes_of_first(dir.path()) / 2;
+    let half = first_segment_size(dir.path()) / 2;
     write_at(dir.path(), &vec![0; (CAPACITY - half) as usize], half);
-    let (log, recovery) = open_left(dir.path(), config(), LeftBy::Crash);
+    let (log, recovery) = reopen(dir.path(), config(), LastShutdown::Crash);
     assert_eq!((log.log_end(), recovery.cut.unwrap().kept_in.len()), (1, 0));
-    assert_eq!(lens(dir.path()), sizes(&log));
+    assert_eq!(file_lens(dir.path()), sizes(&log));
 }
 
 /// Returns the size of the first segment's three batches.
-fn sizes_of_first(dir: &Path) -> u64 {
+fn first_segment_size(dir: &Path) -> u64 {
     let left = copy(dir);
-    sizes(&open_left(left.path(), config(), LeftBy::Crash).0)[0]
+    sizes(&reopen(left.path(), config(), LastShutdown::Crash).0)[0]
 }
 
 #[test]
@@ -321,15 +321,15 @@ fn failed_trim_only_holds_back_recovery_point() {
     let recovery_point = || Checkpoint::load(&RealDisk::default(), dir.path()).unwrap().0.unwrap().recovery_point;
     *faults.next_set_len.lock() = Some(io::ErrorKind::StorageFull);
     log.seal_rolled().unwrap_err();
-    assert_eq!((recovery_point(), lens(dir.path())), (0, vec![CAPACITY, CAPACITY]));
+    assert_eq!((recovery_point(), file_lens(dir.path())), (0, vec![CAPACITY, CAPACITY]));
     *faults.next_set_len.lock() = Some(io::ErrorKind::Other);
     log.sync_to(4).unwrap(); // durability does not depend on the trim
     let copied = copy(dir.path());
-    let (left, recovery) = open_left(copied.path(), config(), LeftBy::Crash);
+    let (left, recovery) = reopen(copied.path(), config(), LastShutdown::Crash);
     assert!(recovery.cut.is_none());
     check_values(&left, 4);
     log.seal_rolled().unwrap();
-    assert_eq!((recovery_point(), lens(dir.path())), (3, vec![sizes(&log)[0], CAPACITY]));
+    assert_eq!((recovery_point(), file_lens(dir.path())), (3, vec![sizes(&log)[0], CAPACITY]));
     fill(&log, 1);
     log.close().unwrap();
     check_values(&log, 5);
@@ -341,15 +341,15 @@ fn roll_right_after_reopen_leaves_no_tail_below_recovery_point() {
     let (log, _) = open(dir.path(), config());
     fill(&log, 3);
     log.close().unwrap();
-    let (log, _) = open_left(dir.path(), config(), LeftBy::Close);
+    let (log, _) = reopen(dir.path(), config(), LastShutdown::Close);
     fill(&log, 1); // rolls without appending to the closed segment
-    assert_eq!(lens(dir.path()), [sizes(&log)[0], CAPACITY]);
+    assert_eq!(file_lens(dir.path()), [sizes(&log)[0], CAPACITY]);
     // Even if a failed write and a power cut had left a tail on that segment, recovery starts there and trims it.
     let left = copy(dir.path());
     write_at(left.path(), &[0], CAPACITY - 1);
-    let (log, recovery) = open_left(left.path(), config(), LeftBy::Crash);
+    let (log, recovery) = reopen(left.path(), config(), LastShutdown::Crash);
     assert!(recovery.cut.is_none());
-    assert_eq!(lens(left.path()), sizes(&log));
+    assert_eq!(file_lens(left.path()), sizes(&log));
     check_values(&log, 4);
 }
 
@@ -361,15 +361,15 @@ fn preallocate_setting_can_change_while_segment_has_tail() {
     fill(&log, 1);
     log.alter(&Arc::new(plain.clone()));
     fill(&log, 3);
-    assert_eq!(lens(dir.path()), [CAPACITY, sizes(&log)[1]]);
+    assert_eq!(file_lens(dir.path()), [CAPACITY, sizes(&log)[1]]);
     log.alter(&Arc::new(config()));
     fill(&log, 3);
     log.seal_rolled().unwrap();
-    assert_eq!(lens(dir.path()), [&sizes(&log)[..2], &[CAPACITY]].concat());
+    assert_eq!(file_lens(dir.path()), [&sizes(&log)[..2], &[CAPACITY]].concat());
     // Trailing zeros are a preallocated tail, regardless of the current setting.
-    let (log, recovery) = open_left(dir.path(), plain, LeftBy::Crash);
+    let (log, recovery) = reopen(dir.path(), plain, LastShutdown::Crash);
     assert!(recovery.cut.is_none());
-    assert_eq!(lens(dir.path()), sizes(&log));
+    assert_eq!(file_lens(dir.path()), sizes(&log));
     check_values(&log, 7);
 }
 
@@ -381,20 +381,20 @@ fn read_only_log_never_accesses_preallocated_tail() {
     let dir = tempfile::tempdir().unwrap();
     let (owner, _) = open(dir.path(), large.clone());
     fill(&owner, 1);
-    let early = Log::open_read_only(place(dir.path(), Arc::new(RealDisk::default()), large.clone())).unwrap();
+    let early = Log::open_read_only(log_context(dir.path(), Arc::new(RealDisk::default()), large.clone())).unwrap();
     check_values(&early, 1);
     fill(&owner, 9);
     owner.roll(&mut owner.writer.lock()).unwrap();
     fill(&owner, 10);
     early.refresh().unwrap();
-    let late = Log::open_read_only(place(dir.path(), Arc::new(RealDisk::default()), large.clone())).unwrap();
-    assert_eq!(lens(dir.path()), [20_000, 20_000]);
+    let late = Log::open_read_only(log_context(dir.path(), Arc::new(RealDisk::default()), large.clone())).unwrap();
+    assert_eq!(file_lens(dir.path()), [20_000, 20_000]);
     check_values(&late, 20); // maps both
     owner.seal_rolled().unwrap();
     fill(&owner, 10);
     owner.roll(&mut owner.writer.lock()).unwrap();
     owner.close().unwrap();
-    assert_eq!(lens(dir.path()), sizes(&owner));
+    assert_eq!(file_lens(dir.path()), sizes(&owner));
     for log in [&early, &late] {
         log.refresh().unwrap();
         check_values(log, 30);
@@ -412,10 +412,10 @@ fn close_trims_tail_even_if_checkpoint_is_current() {
     }
     log.checkpoint().unwrap();
     for appended in [5, 5] {
-        assert_eq!(lens(dir.path()).last(), Some(&(20 << 20)));
+        assert_eq!(file_lens(dir.path()).last(), Some(&(20 << 20)));
         log.close().unwrap();
-        assert_eq!(lens(dir.path()), sizes(&log));
-        let (again, recovery) = open_left(dir.path(), config().internal_segment_bytes(20 << 20), LeftBy::Close);
+        assert_eq!(file_lens(dir.path()), sizes(&log));
+        let (again, recovery) = reopen(dir.path(), config().internal_segment_bytes(20 << 20), LastShutdown::Close);
         assert_eq!((recovery.scanned_bytes, again.log_end()), (0, appended));
         // Repeat with an empty active segment that the checkpoint also covers.
         again.roll(&mut again.writer.lock()).unwrap();
@@ -433,6 +433,6 @@ fn tail_after_checkpoint_position_does_not_force_full_scan() {
         append(&log, &[7; 1_000_000]).unwrap();
     }
     log.checkpoint().unwrap();
-    let (log, recovery) = open_left(copy(dir.path()).path(), large, LeftBy::Crash);
+    let (log, recovery) = reopen(copy(dir.path()).path(), large, LastShutdown::Crash);
     assert_eq!((recovery.scanned_bytes, log.log_end(), recovery.cut.is_none()), (0, 5, true));
 }

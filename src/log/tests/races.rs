@@ -5,29 +5,29 @@ use std::io;
 use std::path::Path;
 
 use crate::config::TopicConfig;
-use crate::log::{FetchBudget, Log, LogPlace, OffsetSpec};
+use crate::log::{FetchBudget, Log, LogContext, OffsetSpec};
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::{Arc, Mutex, Ordering};
 use crate::sys::{Disk, DiskEntry, DiskFile, Faults, FaultyDisk, OpenFiles, OpenMode, RealDisk, SyncPoint};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
-type Hook = Mutex<Option<Box<dyn FnOnce() + Send>>>;
+type OneShotHook = Mutex<Option<Box<dyn FnOnce() + Send>>>;
 
 #[derive(Default)]
-struct Hooks {
-    in_list: Hook,
-    after_modified: Hook,
+struct DiskHooks {
+    in_list: OneShotHook,
+    after_modified: OneShotHook,
     fail_open_of: Mutex<Option<&'static str>>,
 }
 
 #[derive(Default, Clone)]
-struct HookDisk(Arc<Hooks>);
+struct HookDisk(Arc<DiskHooks>);
 impl std::fmt::Debug for HookDisk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("HookDisk")
     }
 }
-fn call(hook: &Hook) {
+fn run_hook(hook: &OneShotHook) {
     let hook = hook.lock().take();
     if let Some(hook) = hook {
         hook()
@@ -39,7 +39,7 @@ impl Disk for HookDisk {
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
         let before = RealDisk::default().list(dir)?; // entries that `readdir` returned before the hook
-        call(&self.0.in_list);
+        run_hook(&self.0.in_list);
         let mut after = RealDisk::default().list(dir)?; // entries that it returns afterwards
         for entry in &mut after {
             if let Some(old) = before.iter().find(|old| old.name == entry.name) {
@@ -58,7 +58,7 @@ impl Disk for HookDisk {
         let mut fail = self.0.fail_open_of.lock();
         if fail.is_some_and(|name| path.ends_with(name)) {
             *fail = None;
-            return Err(crate::sys::error_of(24));
+            return Err(crate::sys::error_from_errno(24));
         }
         drop(fail);
         Ok(Arc::new(HookFile(RealDisk::default().open(path, mode)?, self.clone())))
@@ -84,7 +84,7 @@ impl DiskFile for HookFile {
     }
     fn modified(&self) -> io::Result<Timestamp> {
         let modified = self.0.modified();
-        call(&self.1.0.after_modified);
+        run_hook(&self.1.0.after_modified);
         modified
     }
     fn set_modified(&self, at: Timestamp) -> io::Result<()> {
@@ -113,8 +113,8 @@ impl DiskFile for HookFile {
     }
 }
 
-fn place(disk: Arc<dyn Disk>, dir: &Path, config: TopicConfig) -> LogPlace {
-    LogPlace {
+fn log_context(disk: Arc<dyn Disk>, dir: &Path, config: TopicConfig) -> LogContext {
+    LogContext {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk,
@@ -129,18 +129,18 @@ fn place(disk: Arc<dyn Disk>, dir: &Path, config: TopicConfig) -> LogPlace {
 fn os() -> TopicConfig {
     TopicConfig::new().durability(Durability::Os)
 }
-fn faulty(dir: &Path, config: TopicConfig) -> (LogPlace, Arc<Faults>) {
+fn faulty_context(dir: &Path, config: TopicConfig) -> (LogContext, Arc<Faults>) {
     let disk = FaultyDisk::default();
     let faults = disk.faults();
-    (place(Arc::new(disk), dir, config), faults)
+    (log_context(Arc::new(disk), dir, config), faults)
 }
 fn append_at(log: &Log, timestamp: Timestamp, value: &[u8]) -> Offset {
     let mut builder = BatchBuilder::new();
     builder.push(timestamp, None, Some(value), std::iter::empty());
     log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap().base_offset
 }
-fn open(place: &LogPlace) -> Log {
-    Log::open(place.clone(), crate::log::LeftBy::Crash).unwrap().0
+fn open(log_context: &LogContext) -> Log {
+    Log::open(log_context.clone(), crate::log::LastShutdown::Crash).unwrap().0
 }
 fn read_all(log: &Log) -> Vec<Offset> {
     let (mut at, mut all) = (log.log_start(), Vec::new());
@@ -160,7 +160,7 @@ fn retention_keeps_record_appended_during_its_check() {
     let dir = tempfile::tempdir().unwrap();
     let disk = HookDisk::default();
     let config = os().retention(Some(std::time::Duration::from_millis(1000)));
-    let log = Arc::new(open(&place(Arc::new(disk.clone()), dir.path(), config)));
+    let log = Arc::new(open(&log_context(Arc::new(disk.clone()), dir.path(), config)));
     append_at(&log, -1, b"old");
     let owner = Arc::clone(&log);
     *disk.0.after_modified.lock() = Some(Box::new(move || {
@@ -177,35 +177,35 @@ fn retention_keeps_record_appended_during_its_check() {
 #[test]
 fn truncated_time_index_is_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
-    let place = place(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
-    let log = open(&place);
+    let log_context = log_context(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
+    let log = open(&log_context);
     for timestamp in [10, 500, 1000, 20] {
         append_at(&log, timestamp, b"x");
     }
-    let asked = |log: &Log| {
+    let lookup = |log: &Log| {
         let of = |spec| log.list_offset(spec).unwrap().map(|found| found.offset);
         (of(OffsetSpec::Timestamp(700)), of(OffsetSpec::MaxTimestamp))
     };
-    assert_eq!(asked(&log), (Some(2), Some(2)));
+    assert_eq!(lookup(&log), (Some(2), Some(2)));
     log.close().unwrap();
     let path = dir.path().join("00000000000000000000.timeindex");
     let bytes = std::fs::read(&path).unwrap();
     assert_eq!(bytes.len(), 24);
     std::fs::write(&path, &bytes[..12]).unwrap();
-    let (log, _) = Log::open(place, crate::log::LeftBy::Close).unwrap();
-    assert_eq!(asked(&log), (Some(2), Some(2)), "a truncated index should be rebuilt");
+    let (log, _) = Log::open(log_context, crate::log::LastShutdown::Close).unwrap();
+    assert_eq!(lookup(&log), (Some(2), Some(2)), "a truncated index should be rebuilt");
 }
 
 #[test]
 fn time_index_that_contradicts_log_is_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
-    let place = place(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
-    let log = open(&place);
+    let log_context = log_context(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
+    let log = open(&log_context);
     for timestamp in 1..=10 {
         append_at(&log, timestamp * 100, b"x");
     }
-    let asked = |log: &Log| log.list_offset(OffsetSpec::Timestamp(450)).unwrap().map(|found| found.offset);
-    assert_eq!(asked(&log), Some(4));
+    let lookup = |log: &Log| log.list_offset(OffsetSpec::Timestamp(450)).unwrap().map(|found| found.offset);
+    assert_eq!(lookup(&log), Some(4));
     log.close().unwrap();
     let path = dir.path().join("00000000000000000000.timeindex");
     let mut bytes = std::fs::read(&path).unwrap();
@@ -216,14 +216,14 @@ fn time_index_that_contradicts_log_is_rebuilt() {
     let at5 = bytes.chunks(12).position(|e| e[..8] == 500i64.to_be_bytes()).unwrap();
     bytes[at5 * 12 + 11] = 5;
     std::fs::write(&path, &bytes).unwrap();
-    let (log, _) = Log::open(place, crate::log::LeftBy::Close).unwrap();
-    assert_eq!(asked(&log), Some(4), "an index that disagrees with the log should be rebuilt");
+    let (log, _) = Log::open(log_context, crate::log::LastShutdown::Close).unwrap();
+    assert_eq!(lookup(&log), Some(4), "an index that disagrees with the log should be rebuilt");
 }
 
 #[test]
 fn timestamp_lookup_finds_records_during_concurrent_appends() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(&place(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(200)));
+    let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(200)));
     let done = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..2 {
@@ -254,8 +254,8 @@ fn timestamp_lookup_finds_records_during_concurrent_appends() {
 fn interrupted_truncation_still_raises_leader_epoch() {
     for changes in 0..20 {
         let dir = tempfile::tempdir().unwrap();
-        let (place, _) = faulty(dir.path(), os());
-        let log = open(&place);
+        let (log_context, _) = faulty_context(dir.path(), os());
+        let log = open(&log_context);
         for _ in 0..10 {
             append_at(&log, 5, &[7; 50]);
         }
@@ -263,12 +263,12 @@ fn interrupted_truncation_still_raises_leader_epoch() {
         let path = dir.path().join("00000000000000000000.log");
         let len = std::fs::metadata(&path).unwrap().len();
         File::options().write(true).open(&path).unwrap().set_len(len - 5).unwrap(); // a power cut with `os`
-        let (place, faults) = faulty(dir.path(), os());
+        let (log_context, faults) = faulty_context(dir.path(), os());
         *faults.changes_left.lock() = Some(changes);
-        faults.breaks.store(true, Ordering::SeqCst);
-        let _ = Log::open(place, crate::log::LeftBy::Crash);
-        let (place, _) = faulty(dir.path(), os());
-        let log = open(&place);
+        faults.keeps_failing.store(true, Ordering::SeqCst);
+        let _ = Log::open(log_context, crate::log::LastShutdown::Crash);
+        let (log_context, _) = faulty_context(dir.path(), os());
+        let log = open(&log_context);
         assert_eq!(log.log_end(), 9);
         assert!((1..=2).contains(&log.epochs.latest()), "crash after {changes} changes");
     }
@@ -278,9 +278,9 @@ fn interrupted_truncation_still_raises_leader_epoch() {
 fn read_only_log_does_not_retry_failed_sync() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().durability(Durability::Fsync);
-    let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
-    let (place, faults) = faulty(dir.path(), config);
-    let reader = Log::open_read_only(place).unwrap();
+    let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone()));
+    let (log_context, faults) = faulty_context(dir.path(), config);
+    let reader = Log::open_read_only(log_context).unwrap();
     append_at(&log, 5, b"x");
     *faults.next_sync.lock() = Some(io::ErrorKind::Other);
     reader.refresh().unwrap_err();
@@ -292,8 +292,8 @@ fn read_only_log_does_not_retry_failed_sync() {
 fn read_only_log_does_not_skip_damage_after_roll() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(2000);
-    let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
-    let reader = Log::open_read_only(place(Arc::new(RealDisk::default()), dir.path(), config)).unwrap();
+    let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone()));
+    let reader = Log::open_read_only(log_context(Arc::new(RealDisk::default()), dir.path(), config)).unwrap();
     append_at(&log, 5, &[7; 50]);
     let pos = log.size();
     for _ in 0..5 {
@@ -322,7 +322,7 @@ fn read_only_log_does_not_skip_damage_after_roll() {
 fn recovery_truncation_keeps_slices_of_read_only_log_readable() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(1 << 20);
-    let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
+    let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone()));
     append_at(&log, 5, &[7; 4026]);
     let whole = log.size();
     append_at(&log, 5, &[7; 100_000]);
@@ -332,11 +332,12 @@ fn recovery_truncation_keeps_slices_of_read_only_log_readable() {
     // Simulate a power cut with durability `os`, which corrupts the end of the first segment.
     let file = File::options().write(true).open(dir.path().join("00000000000000000000.log")).unwrap();
     crate::sys::FileExt::write_all_at(&file, &[8; 50], end - 50).unwrap();
-    let reader = Log::open_read_only(place(Arc::new(RealDisk::default()), dir.path(), config.clone())).unwrap();
+    let reader = Log::open_read_only(log_context(Arc::new(RealDisk::default()), dir.path(), config.clone())).unwrap();
     let held = reader.fetch(0, FetchBudget::new(1 << 20)).unwrap();
     assert!(held.len() as u64 >= whole);
     let (_log, recovery) =
-        Log::open(place(Arc::new(RealDisk::default()), dir.path(), config), crate::log::LeftBy::Crash).unwrap();
+        Log::open(log_context(Arc::new(RealDisk::default()), dir.path(), config), crate::log::LastShutdown::Crash)
+            .unwrap();
     assert!(recovery.cut.is_some());
     assert!(!held.decode(true).unwrap().is_empty());
 }
@@ -344,9 +345,9 @@ fn recovery_truncation_keeps_slices_of_read_only_log_readable() {
 #[test]
 fn sealing_concurrently_deleted_segment_succeeds() {
     let dir = tempfile::tempdir().unwrap();
-    let (place, _) = faulty(dir.path(), os().internal_segment_bytes(500));
-    let place = LogPlace { open_files: OpenFiles::new(1, 1), ..place };
-    let log = open(&place);
+    let (log_context, _) = faulty_context(dir.path(), os().internal_segment_bytes(500));
+    let log_context = LogContext { open_files: OpenFiles::new(1, 1), ..log_context };
+    let log = open(&log_context);
     append_at(&log, 5, &[7; 100]);
     log.delete_records(1, 0).unwrap();
     append_at(&log, 5, &[7; 400]); // rolls at offset 1
@@ -364,13 +365,13 @@ fn sealing_concurrently_deleted_segment_succeeds() {
 fn read_only_log_syncs_rolled_segments_before_exposing_them() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().durability(Durability::Fsync).internal_segment_bytes(300);
-    let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
+    let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone()));
     for _ in 0..10 {
         append_at(&log, 5, &[7; 100]); // not synced
     }
     assert_eq!(log.high_watermark(), 0);
-    let (place, faults) = faulty(dir.path(), config);
-    let reader = Log::open_read_only(place).unwrap();
+    let (log_context, faults) = faulty_context(dir.path(), config);
+    let reader = Log::open_read_only(log_context).unwrap();
     let (syncs, segments) = (faults.syncs.load(Ordering::SeqCst), log.view.load().segments().len());
     assert!(
         reader.high_watermark() == 0 || syncs >= segments,
@@ -383,9 +384,9 @@ fn read_only_log_syncs_rolled_segments_before_exposing_them() {
 fn transient_refresh_error_leaves_read_only_log_consistent() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(500);
-    let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
+    let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone()));
     let disk = HookDisk::default();
-    let reader = Log::open_read_only(place(Arc::new(disk.clone()), dir.path(), config)).unwrap();
+    let reader = Log::open_read_only(log_context(Arc::new(disk.clone()), dir.path(), config)).unwrap();
     let sized = |size: usize| {
         let mut builder = BatchBuilder::new();
         let len = (0..size).find(|len| {
@@ -411,7 +412,7 @@ fn transient_refresh_error_leaves_read_only_log_consistent() {
 fn read_only_log_ignores_file_length_listed_before_roll() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(500);
-    let log = Arc::new(open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone())));
+    let log = Arc::new(open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone())));
     append_at(&log, 5, &[7; 10]);
     std::fs::write(dir.path().join("partition.metadata"), "x").unwrap();
     let disk = HookDisk::default();
@@ -420,15 +421,15 @@ fn read_only_log_ignores_file_length_listed_before_roll() {
         append_at(&owner, 5, &[7; 10]);
         append_at(&owner, 5, &[7; 400]); // rolls
     }));
-    let reader = Log::open_read_only(place(Arc::new(disk.clone()), dir.path(), config)).unwrap();
+    let reader = Log::open_read_only(log_context(Arc::new(disk.clone()), dir.path(), config)).unwrap();
     assert_eq!(read_all(&reader), [0, 1, 2]);
 }
 
 #[test]
 fn roll_still_needs_sealing_when_its_append_fails() {
     let dir = tempfile::tempdir().unwrap();
-    let (place, faults) = faulty(dir.path(), os().internal_segment_bytes(300));
-    let log = open(&place);
+    let (log_context, faults) = faulty_context(dir.path(), os().internal_segment_bytes(300));
+    let log = open(&log_context);
     append_at(&log, 5, &[7; 100]);
     faults.full.store(true, Ordering::SeqCst);
     let mut builder = BatchBuilder::new();
@@ -442,7 +443,7 @@ fn roll_still_needs_sealing_when_its_append_fails() {
 #[test]
 fn close_after_checkpoint_writes_indexes() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(&place(Arc::new(RealDisk::default()), dir.path(), os()));
+    let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), os()));
     for _ in 0..50 {
         append_at(&log, 5, &[7; 100_000]);
     }
@@ -456,8 +457,8 @@ fn close_after_checkpoint_writes_indexes() {
 #[test]
 fn recovery_that_leaves_damage_does_not_rewrite_index() {
     let dir = tempfile::tempdir().unwrap();
-    let place = place(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
-    let log = open(&place);
+    let log_context = log_context(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
+    let log = open(&log_context);
     for _ in 0..10 {
         append_at(&log, 5, &[7; 100]);
     }
@@ -469,7 +470,7 @@ fn recovery_that_leaves_damage_does_not_rewrite_index() {
     std::fs::write(&path, &bytes).unwrap();
     let index = dir.path().join("00000000000000000000.index");
     let before = std::fs::read(&index).unwrap();
-    let (log, recovery) = Log::open(place, crate::log::LeftBy::Close).unwrap();
+    let (log, recovery) = Log::open(log_context, crate::log::LastShutdown::Close).unwrap();
     assert!(recovery.damage.is_some());
     drop(log);
     assert_eq!(before.len(), std::fs::read(&index).unwrap().len());
@@ -478,7 +479,7 @@ fn recovery_that_leaves_damage_does_not_rewrite_index() {
 #[test]
 fn slice_stays_readable_when_recovery_truncates_its_segment() {
     let dir = tempfile::tempdir().unwrap();
-    let (first, faults) = faulty(dir.path(), os());
+    let (first, faults) = faulty_context(dir.path(), os());
     let log = open(&first);
     append_at(&log, 5, &[7; 4026]);
     append_at(&log, 5, &[7; 100_000]);
@@ -497,8 +498,8 @@ fn slice_stays_readable_when_recovery_truncates_its_segment() {
 fn retention_frees_space_on_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(300).retention(Some(std::time::Duration::from_millis(1000)));
-    let (place, faults) = faulty(dir.path(), config);
-    let log = open(&place);
+    let (log_context, faults) = faulty_context(dir.path(), config);
+    let log = open(&log_context);
     for _ in 0..5 {
         append_at(&log, 5, &[7; 150]);
     }
@@ -510,7 +511,7 @@ fn retention_frees_space_on_full_disk() {
 #[test]
 fn max_timestamp_beyond_high_watermark_returns_none() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(&place(Arc::new(RealDisk::default()), dir.path(), os().durability(Durability::Fsync)));
+    let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), os().durability(Durability::Fsync)));
     append_at(&log, 10, b"x");
     log.sync_to(1).unwrap();
     append_at(&log, 20, b"y");
@@ -524,16 +525,16 @@ fn max_timestamp_beyond_high_watermark_returns_none() {
 #[test]
 fn leader_epoch_comes_from_epoch_file_or_last_batch() {
     let dir = tempfile::tempdir().unwrap();
-    let place = place(Arc::new(RealDisk::default()), dir.path(), os());
-    let log = open(&place);
+    let log_context = log_context(Arc::new(RealDisk::default()), dir.path(), os());
+    let log = open(&log_context);
     append_at(&log, 5, b"a");
     drop(log);
     std::fs::write(dir.path().join("leader-epoch-checkpoint"), "0\n1\n7 0\n").unwrap();
-    let log = open(&place);
+    let log = open(&log_context);
     append_at(&log, 5, b"b");
     assert_eq!(log.epochs.latest(), 7);
     log.close().unwrap();
     std::fs::write(dir.path().join("leader-epoch-checkpoint"), "").unwrap(); // the epochs are lost
-    let log = open(&place);
+    let log = open(&log_context);
     assert_eq!(log.epochs.latest(), 7, "the epoch should be recovered from the last batch");
 }

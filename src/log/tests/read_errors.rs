@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{FetchBudget, LeftBy, Log, LogPlace, OffsetSpec, PartitionRecovery};
+use crate::log::{FetchBudget, LastShutdown, Log, LogContext, OffsetSpec, PartitionRecovery};
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::Arc;
 use crate::sys::{Faults, FaultyDisk, OpenFiles};
@@ -15,7 +15,7 @@ const RECORDS: i64 = 60;
 
 fn open(
     dir: &Path,
-    left_by: LeftBy,
+    left_by: LastShutdown,
     faults: &mut Option<Arc<Faults>>,
     reads: usize,
 ) -> Result<(Log, PartitionRecovery)> {
@@ -23,7 +23,7 @@ fn open(
     *faults = Some(disk.faults());
     *disk.faults().reads_left.lock() = Some(reads);
     let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(2000).index_interval_bytes(100);
-    let place = LogPlace {
+    let context = LogContext {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk: Arc::new(disk),
@@ -34,10 +34,10 @@ fn open(
         config,
         gaps_below: Offset::MAX,
     };
-    Log::open(place, left_by)
+    Log::open(context, left_by)
 }
 
-fn without_faults(dir: &Path, left_by: LeftBy) -> (Log, PartitionRecovery) {
+fn without_faults(dir: &Path, left_by: LastShutdown) -> (Log, PartitionRecovery) {
     open(dir, left_by, &mut None, usize::MAX).unwrap()
 }
 
@@ -48,8 +48,8 @@ fn append(log: &Log, timestamp: i64) -> Result<()> {
 }
 
 /// Creates and closes a log of a few segments, with or without its index files.
-fn filled(dir: &Path, has_indexes: bool) {
-    let (log, _) = without_faults(dir, LeftBy::Crash);
+fn create_filled_log(dir: &Path, has_indexes: bool) {
+    let (log, _) = without_faults(dir, LastShutdown::Crash);
     (0..RECORDS).for_each(|timestamp| append(&log, timestamp).unwrap());
     log.close().unwrap();
     for entry in fs::read_dir(dir).unwrap() {
@@ -84,12 +84,12 @@ fn assert_names_the_segment(error: &Error) {
 /// errors.
 fn fail_each_read<T: PartialEq + std::fmt::Debug>(has_indexes: bool, read: impl Fn(&Log) -> Result<T>) -> usize {
     let dir = tempfile::tempdir().unwrap();
-    filled(dir.path(), has_indexes);
-    let expected = read(&without_faults(dir.path(), LeftBy::Close).0).unwrap();
+    create_filled_log(dir.path(), has_indexes);
+    let expected = read(&without_faults(dir.path(), LastShutdown::Close).0).unwrap();
     let mut errors = 0;
     for reads in 0.. {
         let mut faults = None;
-        let (log, _) = open(dir.path(), LeftBy::Close, &mut faults, usize::MAX).unwrap();
+        let (log, _) = open(dir.path(), LastShutdown::Close, &mut faults, usize::MAX).unwrap();
         let faults = faults.unwrap();
         *faults.reads_left.lock() = Some(reads);
         match read(&log) {
@@ -99,20 +99,20 @@ fn fail_each_read<T: PartialEq + std::fmt::Debug>(has_indexes: bool, read: impl 
                 errors += 1;
             }
         }
-        let is_over = faults.reads_left.lock().take().is_some();
+        let is_done = faults.reads_left.lock().take().is_some();
         assert_eq!(read(&log).unwrap(), expected, "the failure of read {reads} should have no lasting effect");
         assert_eq!(timestamps(&log, 1000).unwrap(), all());
         append(&log, 0).unwrap(); // not covered by the checkpoint
         drop(log);
-        let (log, _) = without_faults(dir.path(), LeftBy::Crash);
+        let (log, _) = without_faults(dir.path(), LastShutdown::Crash);
         assert_eq!(log.log_end(), RECORDS + 1, "nothing should be truncated");
         drop(log);
-        if is_over {
+        if is_done {
             return errors;
         }
         fs::remove_dir_all(dir.path()).unwrap();
         fs::create_dir(dir.path()).unwrap();
-        filled(dir.path(), has_indexes);
+        create_filled_log(dir.path(), has_indexes);
     }
     errors
 }
@@ -131,9 +131,9 @@ fn fetch_read_error_names_segment_file() {
 #[test]
 fn fetch_returns_batches_read_before_error() {
     let dir = tempfile::tempdir().unwrap();
-    filled(dir.path(), true);
+    create_filled_log(dir.path(), true);
     let mut faults = None;
-    let (log, _) = open(dir.path(), LeftBy::Close, &mut faults, usize::MAX).unwrap();
+    let (log, _) = open(dir.path(), LastShutdown::Close, &mut faults, usize::MAX).unwrap();
     let faults = faults.unwrap();
     assert_eq!(log.fetch(0, FetchBudget::new(100_000)).unwrap().next_offset(), RECORDS);
     for reads in 0..4 {
@@ -171,14 +171,14 @@ fn read_error_does_not_make_retention_delete_segments() {
 /// Whichever read fails while a log is opened, the next open finds all records.
 #[test]
 fn read_error_during_recovery_truncates_nothing() {
-    for left_by in [LeftBy::Close, LeftBy::Crash] {
-        let (mut opened, mut refused) = (0, 0);
+    for left_by in [LastShutdown::Close, LastShutdown::Crash] {
+        let (mut opened, mut failed) = (0, 0);
         for reads in 0.. {
             let dir = tempfile::tempdir().unwrap();
-            filled(dir.path(), true);
+            create_filled_log(dir.path(), true);
             let mut faults = None;
             let result = open(dir.path(), left_by, &mut faults, reads);
-            let is_over = faults.unwrap().reads_left.lock().take().is_some();
+            let is_done = faults.unwrap().reads_left.lock().take().is_some();
             match result {
                 Ok((log, recovery)) => {
                     opened += 1;
@@ -186,17 +186,17 @@ fn read_error_during_recovery_truncates_nothing() {
                     assert_eq!(timestamps(&log, 500).unwrap(), all());
                 }
                 Err(error) => {
-                    refused += 1;
+                    failed += 1;
                     assert!(matches!(error.kind(), ErrorKind::Io { .. }), "read {reads}: {error}");
                 }
             }
-            let (log, recovery) = without_faults(dir.path(), LeftBy::Crash);
+            let (log, recovery) = without_faults(dir.path(), LastShutdown::Crash);
             assert!(recovery.cut.is_none(), "read {reads}");
             assert_eq!(timestamps(&log, 500).unwrap(), all());
-            if is_over {
+            if is_done {
                 break;
             }
         }
-        assert!(refused > 2, "{refused} of {opened}");
+        assert!(failed > 2, "{failed} of {opened}");
     }
 }

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use crate::config::TopicConfig;
 use crate::error::Result;
-use crate::log::{FetchBudget, LeftBy, Log, LogPlace};
-use crate::record::{BatchBuilder, Compression, assign};
+use crate::log::{FetchBudget, LastShutdown, Log, LogContext};
+use crate::record::{BatchBuilder, Compression, assign_offsets};
 use crate::sync::{Arc, Ordering};
 use crate::sys::{FaultyDisk, OpenFiles, RealDisk};
 use crate::types::{Durability, Offset, TopicPartition};
@@ -34,13 +34,13 @@ fn segment(offsets: impl Iterator<Item = Offset>, value: &str) -> Vec<u8> {
         let mut builder = BatchBuilder::new();
         builder.push(1000, Some(b"k"), Some(value.as_bytes()), std::iter::empty());
         let batch = builder.finish(Compression::None, None).unwrap();
-        assign(batch, offset, 0);
+        assign_offsets(batch, offset, 0);
         content.extend_from_slice(batch);
     }
     content
 }
 
-fn old() -> Files {
+fn old_files() -> Files {
     let mut files = Files::new();
     for base in OLD.into_iter().chain([ACTIVE]) {
         files.insert(file_name(base, "log"), segment(base..base + 10, "old"));
@@ -51,7 +51,7 @@ fn old() -> Files {
 }
 
 /// Returns the replacement segments, which keep every second record and the last one of each segment.
-fn new(bases: &[Offset]) -> Files {
+fn replacement_files(bases: &[Offset]) -> Files {
     let mut files = Files::new();
     for (at, base) in bases.iter().enumerate() {
         let end = bases.get(at + 1).copied().unwrap_or(ACTIVE);
@@ -65,11 +65,11 @@ fn new(bases: &[Offset]) -> Files {
 
 /// Returns the files after each step of a replacement, and whether it is committed at that step.
 fn states(bases: &[Offset]) -> Vec<(Files, bool)> {
-    let mut files = old();
+    let mut files = old_files();
     let mut states = vec![(files.clone(), false)];
     let by_base: Vec<Vec<String>> =
         bases.iter().map(|base| ["log", "index", "timeindex"].map(|kind| file_name(*base, kind)).to_vec()).collect();
-    for (name, content) in new(bases) {
+    for (name, content) in replacement_files(bases) {
         files.insert(format!("{name}.cleaned"), content);
         states.push((files.clone(), false));
     }
@@ -99,7 +99,7 @@ fn states(bases: &[Offset]) -> Vec<(Files, bool)> {
     states
 }
 
-fn lay_out(dir: &Path, files: &Files) {
+fn write_files(dir: &Path, files: &Files) {
     for entry in fs::read_dir(dir).unwrap() {
         fs::remove_file(entry.unwrap().path()).unwrap();
     }
@@ -114,7 +114,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 fn open(dir: &Path, disk: FaultyDisk) -> Result<Log> {
-    let place = LogPlace {
+    let context = LogContext {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk: Arc::new(disk),
@@ -125,7 +125,7 @@ fn open(dir: &Path, disk: FaultyDisk) -> Result<Log> {
         config: TopicConfig::new().durability(Durability::Os),
         gaps_below: Offset::MAX,
     };
-    Ok(Log::open(place, LeftBy::Crash)?.0)
+    Ok(Log::open(context, LastShutdown::Crash)?.0)
 }
 
 /// Returns the offset and value of every record.
@@ -155,7 +155,7 @@ fn interrupted_replacement_recovers_to_old_or_new_segments() {
     for bases in NEW {
         for (step, (files, committed)) in states(bases).into_iter().enumerate() {
             let dir = tempfile::tempdir().unwrap();
-            lay_out(dir.path(), &files);
+            write_files(dir.path(), &files);
             let log = open(dir.path(), FaultyDisk::default()).unwrap();
             assert_eq!(records(&log), expected(bases, committed), "{bases:?}, step {step}");
             let left = names(dir.path());
@@ -168,15 +168,15 @@ fn interrupted_replacement_recovers_to_old_or_new_segments() {
 #[test]
 fn crash_while_completing_replacement_does_not_change_outcome() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cut_short = 0;
+    let mut interrupted = 0;
     for bases in NEW {
         for (step, (files, committed)) in states(bases).into_iter().enumerate() {
             for changes in 0.. {
-                lay_out(dir.path(), &files);
+                write_files(dir.path(), &files);
                 let disk = FaultyDisk::default();
                 let faults = disk.faults();
-                faults.breaks.store(true, Ordering::SeqCst);
-                faults.pretends.store(true, Ordering::SeqCst);
+                faults.keeps_failing.store(true, Ordering::SeqCst);
+                faults.skips_syncs.store(true, Ordering::SeqCst);
                 *faults.changes_left.lock() = Some(changes);
                 let opened = open(dir.path(), disk);
                 let done = faults.are_changes_left();
@@ -188,11 +188,11 @@ fn crash_while_completing_replacement_does_not_change_outcome() {
                 if done {
                     break;
                 }
-                cut_short += 1;
+                interrupted += 1;
             }
         }
     }
-    assert!(cut_short > 100, "{cut_short}");
+    assert!(interrupted > 100, "{interrupted}");
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn corrupt_swap_file_fails_open_without_changing_files() {
             if (12..16).contains(&(at % (len / 16))) {
                 continue; // the leader epoch, which no checksum covers
             }
-            lay_out(dir.path(), &files);
+            write_files(dir.path(), &files);
             if let Err(error) = open(dir.path(), FaultyDisk::default()) {
                 assert_eq!(error.file(), Some(dir.path().join(&log_name).as_path()), "{error}");
                 assert!(error.file_pos().is_some(), "{error}");
@@ -224,18 +224,18 @@ fn corrupt_swap_file_fails_open_without_changing_files() {
 #[test]
 fn unrelated_files_with_similar_names_are_left_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let strangers =
+    let unrelated =
         ["notes.deleted", "0.log.swap", "00000000000000000000.txt.swap", "00000000000000000000.log.swapped"];
-    let mut files = old();
-    strangers.iter().for_each(|name| drop(files.insert((*name).to_owned(), b"x".to_vec())));
+    let mut files = old_files();
+    unrelated.iter().for_each(|name| drop(files.insert((*name).to_owned(), b"x".to_vec())));
     // An index `.swap` without its `.log.swap` must not remain, and neither must a `.deleted` file.
     files.insert(format!("{}.swap", file_name(10, "index")), Vec::new());
     files.insert(format!("{}.deleted", file_name(40, "snapshot")), b"x".to_vec());
-    lay_out(dir.path(), &files);
+    write_files(dir.path(), &files);
     let log = open(dir.path(), FaultyDisk::default()).unwrap();
     assert_eq!(records(&log), expected(NEW[0], false));
     let left = names(dir.path());
-    assert!(strangers.iter().all(|name| left.contains(&(*name).to_owned())), "{left:?}");
+    assert!(unrelated.iter().all(|name| left.contains(&(*name).to_owned())), "{left:?}");
     assert!(!left.iter().any(|name| name.ends_with("index.swap") || name.ends_with("snapshot.deleted")), "{left:?}");
     assert!(crate::log::Checkpoint::load(&RealDisk::default(), dir.path()).unwrap().0.is_some());
 }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::config::{CleanupPolicy, IsolationLevel, TopicConfig};
 use crate::error::ErrorKind;
-use crate::log::{CleaningMemory, FetchBudget, Fetched, LeftBy, Log, LogPlace, Records};
+use crate::log::{CleanerMemory, FetchBudget, Fetched, LastShutdown, Log, LogContext, Records};
 use crate::record::{BatchBuilder, BatchFields, Compression, ControlType};
 use crate::sync::Arc;
 use crate::sys::{FileExt, OpenFiles, RealDisk};
@@ -17,7 +17,7 @@ use crate::types::{Durability, Offset, TopicPartition};
 
 /// The transaction outcome of a record in the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum ExpectedOutcome {
     /// The record's transaction is still open.
     Open,
     /// The record is not transactional, or its transaction was committed.
@@ -26,23 +26,23 @@ enum Fate {
 }
 
 /// A log that is written with transactions, together with the expected outcome of each record.
-struct Script {
+struct TransactionScript {
     dir: tempfile::TempDir,
     log: Log,
-    fates: Vec<(Offset, Fate)>,
+    outcomes: Vec<(Offset, ExpectedOutcome)>,
     /// For each producer, the indexes in `outcomes` of the records in its open transaction.
     open: HashMap<i64, Vec<usize>>,
     /// The next sequence number of each producer.
     next: RefCell<HashMap<i64, i32>>,
 }
 
-impl Script {
+impl TransactionScript {
     fn new(segment_bytes: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        Script {
+        TransactionScript {
             log: open(dir.path(), segment_bytes),
             dir,
-            fates: Vec::new(),
+            outcomes: Vec::new(),
             open: HashMap::new(),
             next: RefCell::default(),
         }
@@ -64,28 +64,28 @@ impl Script {
     }
 
     /// Appends non-transactional records. A `producer_id` of -1 means no producer id.
-    fn plain(&mut self, producer_id: i64, count: usize) {
+    fn append_plain(&mut self, producer_id: i64, count: usize) {
         let producer_id = if self.open.contains_key(&producer_id) { -1 } else { producer_id }; // the log would reject it
         let fields = BatchFields { producer_id, producer_epoch: 0, base_sequence: 0, ..BatchFields::default() };
         let first = self.append(fields, Compression::None, &vec![(&b"k"[..], &b"plain"[..]); count]);
-        self.fates.extend((first..).take(count).map(|offset| (offset, Fate::Committed)));
+        self.outcomes.extend((first..).take(count).map(|offset| (offset, ExpectedOutcome::Committed)));
     }
 
     fn send(&mut self, producer_id: i64, compression: Compression, count: usize) {
         let first = self.append(transactional(producer_id), compression, &vec![(&b"k"[..], &[7; 40][..]); count]);
-        let at = self.fates.len();
-        self.fates.extend((first..).take(count).map(|offset| (offset, Fate::Open)));
+        let at = self.outcomes.len();
+        self.outcomes.extend((first..).take(count).map(|offset| (offset, ExpectedOutcome::Open)));
         self.open.entry(producer_id).or_default().extend(at..at + count);
     }
 
     /// Appends a marker. The producer need not have records here, as when its transaction wrote only to other
     /// partitions.
-    fn end(&mut self, producer_id: i64, how: ControlType) {
+    fn end_transaction(&mut self, producer_id: i64, how: ControlType) {
         let fields = BatchFields { control: true, base_sequence: -1, ..transactional(producer_id) };
         self.append(fields, Compression::None, &[(&how.to_key(), &[0; 6])]);
-        let fate = if how == ControlType::Commit { Fate::Committed } else { Fate::Aborted };
+        let outcome = if how == ControlType::Commit { ExpectedOutcome::Committed } else { ExpectedOutcome::Aborted };
         for at in self.open.remove(&producer_id).unwrap_or_default() {
-            self.fates[at].1 = fate;
+            self.outcomes[at].1 = outcome;
         }
     }
 
@@ -101,7 +101,11 @@ impl Script {
     }
 
     fn committed(&self) -> Vec<Offset> {
-        self.fates.iter().filter(|(_, fate)| *fate == Fate::Committed).map(|(offset, _)| *offset).collect()
+        self.outcomes
+            .iter()
+            .filter(|(_, outcome)| *outcome == ExpectedOutcome::Committed)
+            .map(|(offset, _)| *offset)
+            .collect()
     }
 
     fn fetch(&self, offset: Offset, bytes_max: usize) -> Fetched {
@@ -131,15 +135,16 @@ impl Script {
                     )
                 );
                 assert_eq!(rest.next_offset(), fetched.next_offset());
-                let behind = if count < expected.len() { expected[count - 1] + 1 } else { fetched.next_offset() };
-                assert_eq!(first.next_offset(), behind);
+                let expected_next =
+                    if count < expected.len() { expected[count - 1] + 1 } else { fetched.next_offset() };
+                assert_eq!(first.next_offset(), expected_next);
             }
         }
     }
 }
 
-fn place(dir: &Path, segment_bytes: u64) -> LogPlace {
-    LogPlace {
+fn log_context(dir: &Path, segment_bytes: u64) -> LogContext {
+    LogContext {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk: Arc::new(RealDisk::default()),
@@ -153,7 +158,7 @@ fn place(dir: &Path, segment_bytes: u64) -> LogPlace {
 }
 
 fn open(dir: &Path, segment_bytes: u64) -> Log {
-    Log::open(place(dir, segment_bytes), LeftBy::Crash).unwrap().0
+    Log::open(log_context(dir, segment_bytes), LastShutdown::Crash).unwrap().0
 }
 
 fn transactional(producer_id: i64) -> BatchFields {
@@ -179,30 +184,30 @@ proptest! {
         segment_bytes in 400..3000u64,
         budget in 1..1500usize,
     ) {
-        let mut script = Script::new(segment_bytes);
-        let follower = Log::open_read_only(place(script.dir.path(), segment_bytes)).unwrap();
+        let mut script = TransactionScript::new(segment_bytes);
+        let follower = Log::open_read_only(log_context(script.dir.path(), segment_bytes)).unwrap();
         for (producer, action, count, reads) in steps {
             match action {
-                0 | 1 => script.end(producer, ControlType::Commit),
-                2 | 3 => script.end(producer, ControlType::Abort),
-                4 => script.plain(-1, count),
+                0 | 1 => script.end_transaction(producer, ControlType::Commit),
+                2 | 3 => script.end_transaction(producer, ControlType::Abort),
+                4 => script.append_plain(-1, count),
                 5 => _ = script.log.delete_records(script.log.last_stable_offset().unwrap() / 2, 0).unwrap(),
                 _ => script.send(producer, Compression::None, count),
             }
-            let open = script.fates.iter().find(|(_, fate)| *fate == Fate::Open);
+            let open = script.outcomes.iter().find(|(_, outcome)| *outcome == ExpectedOutcome::Open);
             let stable = script.log.log_start()..open.map_or(script.log.log_end(), |(offset, _)| *offset);
             let expected: Vec<_> = script.committed().into_iter().filter(|offset| stable.contains(offset)).collect();
             for log in [&script.log, &follower].into_iter().filter(|_| reads) {
-                let (mut offset, mut shown) = (stable.start, Vec::new());
+                let (mut offset, mut returned) = (stable.start, Vec::new());
                 loop {
                     let fetched = log.fetch_isolated(IsolationLevel::ReadCommitted, offset, FetchBudget::new(budget)).unwrap();
-                    shown.extend(offsets(&fetched.decode(true).unwrap()));
+                    returned.extend(offsets(&fetched.decode(true).unwrap()));
                     offset = fetched.next_offset();
                     if fetched.is_empty() {
                         break;
                     }
                 }
-                prop_assert_eq!((&shown, offset, log.last_stable_offset().unwrap()), (&expected, stable.end, stable.end));
+                prop_assert_eq!((&returned, offset, log.last_stable_offset().unwrap()), (&expected, stable.end, stable.end));
             }
         }
     }
@@ -215,13 +220,13 @@ proptest! {
         budget in 1..1500usize,
         delete in 0..100u64,
     ) {
-        let mut script = Script::new(segment_bytes);
+        let mut script = TransactionScript::new(segment_bytes);
         let codec = if Compression::Lz4.is_supported() { Compression::Lz4 } else { Compression::None };
         for (producer, action, count) in steps {
             match (producer, action) {
-                (3, _) => script.plain(-1 + i64::from(action) % 2 * 10, count),
-                (_, 0 | 1) => script.end(producer, ControlType::Commit),
-                (_, 2) => script.end(producer, ControlType::Abort),
+                (3, _) => script.append_plain(-1 + i64::from(action) % 2 * 10, count),
+                (_, 0 | 1) => script.end_transaction(producer, ControlType::Commit),
+                (_, 2) => script.end_transaction(producer, ControlType::Abort),
                 (_, 3) => script.send(producer, codec, count),
                 _ => script.send(producer, Compression::None, count),
             }
@@ -234,7 +239,7 @@ proptest! {
         script.check(budget);
         script.check(1 << 20);
         for (producer, count) in later {
-            script.plain(producer, count); // non-transactional, even if the producer has an open transaction
+            script.append_plain(producer, count); // non-transactional, even if the producer has an open transaction
         }
         script.check(budget);
         // This was fetched before the deletion, and is decoded after it.
@@ -248,61 +253,61 @@ proptest! {
 
 #[test]
 fn transaction_scan_starts_at_first_transactional_read_committed_fetch() {
-    let mut script = Script::new(400);
-    (0..20).for_each(|_| script.plain(5, 2));
+    let mut script = TransactionScript::new(400);
+    (0..20).for_each(|_| script.append_plain(5, 2));
     script.send(5, Compression::None, 1);
-    script.end(5, ControlType::Abort);
+    script.end_transaction(5, ControlType::Abort);
     script.import();
-    let is_made = |script: &Script| script.log.transactions.is_made();
+    let is_scan_started = |script: &TransactionScript| script.log.aborted_transactions.is_scan_started();
     assert_eq!(script.fetch(0, 300).decode(true).unwrap().len(), 6);
     let all = script.log.fetch(0, FetchBudget::new(1 << 20)).unwrap().decode(true).unwrap();
-    assert_eq!((all.len(), is_made(&script)), (41, false));
+    assert_eq!((all.len(), is_scan_started(&script)), (41, false));
     assert_eq!(script.fetch(0, 1 << 20).decode(true).unwrap().len(), 40);
-    assert!(is_made(&script));
+    assert!(is_scan_started(&script));
 }
 
 #[test]
 fn log_without_transactions_is_never_scanned() {
-    let mut script = Script::new(400);
+    let mut script = TransactionScript::new(400);
     script.import();
-    script.plain(5, 1);
+    script.append_plain(5, 1);
     assert_eq!(script.fetch(0, 1 << 20).decode(true).unwrap().len(), 1);
-    assert!(!script.log.transactions.is_made());
+    assert!(!script.log.aborted_transactions.is_scan_started());
 }
 
 /// A reader uses an old segment list, while the transaction scan has already dropped its first segment.
 #[test]
 fn fetch_from_outdated_segment_list_is_retried() {
-    let mut script = Script::new(400);
+    let mut script = TransactionScript::new(400);
     script.send(1, Compression::None, 5);
-    script.end(1, ControlType::Abort);
-    script.plain(-1, 5);
-    script.end(1, ControlType::Commit);
+    script.end_transaction(1, ControlType::Abort);
+    script.append_plain(-1, 5);
+    script.end_transaction(1, ControlType::Commit);
     script.import();
     let (before, early) = (script.log.view.load_full(), script.log.fetch(0, FetchBudget::new(1 << 20)).unwrap());
     let base = bases(&script.log)[1];
     script.log.delete_records(base, 0).unwrap();
     script.send(2, Compression::None, 1);
     script.fetch(base, 1 << 20);
-    assert!(script.log.transactions.is_made());
-    assert!(script.log.isolate(early, &before).unwrap().is_none(), "the fetch should have to be retried");
+    assert!(script.log.aborted_transactions.is_scan_started());
+    assert!(script.log.apply_read_committed(early, &before).unwrap().is_none(), "the fetch should have to be retried");
     let again = script.log.fetch_isolated(IsolationLevel::ReadCommitted, 0, FetchBudget::new(1 << 20)).unwrap_err();
     assert!(matches!(again.kind(), ErrorKind::OffsetOutOfRange { .. }), "{again}");
 }
 
 #[test]
 fn unknown_control_records_and_empty_markers_do_not_affect_outcomes() {
-    let mut script = Script::new(1 << 20);
+    let mut script = TransactionScript::new(1 << 20);
     script.send(1, Compression::None, 1); // 0
     let control = BatchFields { control: true, base_sequence: -1, ..transactional(1) };
     script.append(control, Compression::None, &[(&ControlType::Other(9).to_key(), &[])]); // 1
     script.send(1, Compression::None, 1); // 2
-    script.end(1, ControlType::Abort); // 3
+    script.end_transaction(1, ControlType::Abort); // 3
     // Compaction leaves a transaction as batches without records. Another transaction follows it.
     script.append(BatchFields { last_offset_delta: Some(2), ..transactional(1) }, Compression::None, &[]); // 4 to 6
     script.append(BatchFields { last_offset_delta: Some(0), ..control }, Compression::None, &[]); // 7
     script.send(1, Compression::None, 1); // 8
-    script.end(1, ControlType::Commit);
+    script.end_transaction(1, ControlType::Commit);
     assert_eq!(script.committed(), [8]);
     script.import();
     script.check(1 << 20);
@@ -311,22 +316,22 @@ fn unknown_control_records_and_empty_markers_do_not_affect_outcomes() {
 /// A rewritten segment has no transaction index, in which Kafka would look for its aborted transactions.
 #[test]
 fn compaction_removes_aborted_records_beyond_scanned_range() {
-    let mut script = Script::new(1 << 20);
+    let mut script = TransactionScript::new(1 << 20);
     let plain = BatchFields { producer_id: -1, ..BatchFields::default() };
     script.append(plain, Compression::None, &[(b"a", b"1")]); // 0
     script.append(plain, Compression::None, &[(b"b", b"1")]); // 1
     script.send(1, Compression::None, 3); // 2 to 4
-    script.end(1, ControlType::Abort); // 5
+    script.end_transaction(1, ControlType::Abort); // 5
     script.append(plain, Compression::None, &[(b"a", b"2")]); // 6
     script.import();
     script.log.close().unwrap();
-    let mut place = place(script.dir.path(), 1 << 20);
-    place.config = place.config.cleanup_policy(CleanupPolicy::Compact);
-    let log = Log::open(place, LeftBy::Close).unwrap().0;
+    let mut log_context = log_context(script.dir.path(), 1 << 20);
+    log_context.config = log_context.config.cleanup_policy(CleanupPolicy::Compact);
+    let log = Log::open(log_context, LastShutdown::Close).unwrap().0;
     let mut later = BatchBuilder::new();
     later.push(i64::MAX / 2, Some(b"b"), None, std::iter::empty()); // late enough to roll the segment
     log.append(later.finish(Compression::None, None).unwrap(), 1000).unwrap();
-    let one_key = CleaningMemory { bytes: 0, load_factor: 0.9 };
+    let one_key = CleanerMemory { bytes: 0, load_factor: 0.9 };
     assert_eq!(log.clean(one_key, 2000, &|_| true).unwrap().records_removed, 3);
     let left = log.fetch(0, FetchBudget::new(1 << 20)).unwrap().decode(true).unwrap();
     assert_eq!(offsets(&left), [0, 1, 6, 7]);
@@ -334,24 +339,24 @@ fn compaction_removes_aborted_records_beyond_scanned_range() {
 
 /// Creates four segments. The first has a committed transaction and the start of another. The second has that one's
 /// marker and an aborted transaction. The third has another aborted one, and the last a non-transactional record.
-fn four_segments() -> Script {
-    let mut script = Script::new(420);
+fn four_segments() -> TransactionScript {
+    let mut script = TransactionScript::new(420);
     script.send(1, Compression::None, 1); // 0
-    script.end(1, ControlType::Commit); // 1
+    script.end_transaction(1, ControlType::Commit); // 1
     script.send(2, Compression::None, 1); // 2
-    script.plain(-1, 1); // 3
-    script.end(2, ControlType::Commit); // 4
-    script.plain(-1, 1); // 5
+    script.append_plain(-1, 1); // 3
+    script.end_transaction(2, ControlType::Commit); // 4
+    script.append_plain(-1, 1); // 5
     script.send(4, Compression::None, 1); // 6
-    script.end(4, ControlType::Abort); // 7
+    script.end_transaction(4, ControlType::Abort); // 7
     script.send(3, Compression::None, 5); // 8 to 12
-    script.end(3, ControlType::Abort); // 13
-    script.plain(-1, 1); // 14
+    script.end_transaction(3, ControlType::Abort); // 13
+    script.append_plain(-1, 1); // 14
     script.import();
     script
 }
 
-fn damage(script: &Script, base: Offset, at: u64) {
+fn damage(script: &TransactionScript, base: Offset, at: u64) {
     let path = script.dir.path().join(format!("{base:020}.log"));
     let file = std::fs::OpenOptions::new().write(true).read(true).open(path).unwrap();
     let mut byte = [0];
@@ -408,7 +413,7 @@ fn damage_left_by_recovery_makes_outcomes_unknown() {
     }
 }
 
-fn assert_unknown(script: &Script, at: Offset) {
+fn assert_unknown(script: &TransactionScript, at: Offset) {
     let error = script.fetch(at, 1 << 20).decode(true).unwrap_err();
     let ErrorKind::CorruptRecord { offset, reason } = error.kind() else { panic!("{error}") };
     assert!(*offset == at && reason.contains("transaction"), "{error}");

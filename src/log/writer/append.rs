@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::Writer;
+use super::LogWriter;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
@@ -13,7 +13,7 @@ use crate::types::{Offset, Timestamp, TimestampType};
 
 /// The result of appending a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Appended {
+pub(crate) struct AppendInfo {
     /// Offset of the batch's first record.
     pub(crate) base_offset: Offset,
     /// The offset after the batch's last record. The batch is durable or visible once the durable offset or high
@@ -41,37 +41,37 @@ impl Log {
     /// - `StorageFull` or `Io` if the batch was not appended, but later appends may succeed.
     /// - `Storage` if the log has failed, and `Closed` if it is closed.
     /// - `OutOfOrderSequence`, `InvalidProducerEpoch` or `InvalidTxnState` for a batch of an idempotent producer.
-    pub(crate) fn append(&self, batch: &mut [u8], now: Timestamp) -> Result<Appended> {
-        if let Some(appended) = self.store(batch, now) {
+    pub(crate) fn append(&self, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
+        if let Some(appended) = self.append_mapped(batch, now) {
             return Ok(appended);
         }
-        self.append_within(batch, now, TopicConfig::get_max_message_bytes)
+        self.append_with_reserve(batch, now, TopicConfig::get_max_message_bytes)
     }
 
     /// Appends like [`append`](Log::append), but only `segment.bytes` limits the size of the batch.
     ///
     /// A copy into a queue or a dead-letter topic may use the reserve's workspace, because it allows its source to be
     /// deleted.
-    pub(crate) fn append_copy(&self, batch: &mut [u8], now: Timestamp) -> Result<Appended> {
+    pub(crate) fn append_copy(&self, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
         if self.is_queue() {
-            return self.place.reserve.for_move(|| self.append_once(batch, now, |_| usize::MAX), is_disk_full);
+            return self.context.reserve.for_move(|| self.append_once(batch, now, |_| usize::MAX), is_disk_full);
         }
-        self.append_within(batch, now, |_| usize::MAX)
+        self.append_with_reserve(batch, now, |_| usize::MAX)
     }
 
-    fn append_within(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<Appended> {
-        let reserve = &self.place.reserve;
-        if self.place.uses_reserve || is_marker(batch) {
+    fn append_with_reserve(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<AppendInfo> {
+        let reserve = &self.context.reserve;
+        if self.context.uses_reserve || is_marker(batch) {
             return reserve.with(|| self.append_once(batch, now, limit), is_disk_full);
         }
         // Refilling the reserve takes priority over ordinary appends.
-        let is_whole = reserve.make_whole();
-        is_whole
-            .map_err(|error| Error::io("write to the log", &self.place.dir, error).in_partition(self.partition()))?;
+        let refilled = reserve.restore_if_depleted();
+        refilled
+            .map_err(|error| Error::io("write to the log", &self.context.dir, error).in_partition(self.partition()))?;
         if !self.is_queue() {
             return self.append_once(batch, now, limit).inspect_err(|error| {
                 if is_disk_full(error) {
-                    reserve.mark_missing();
+                    reserve.mark_depleted();
                 }
             });
         }
@@ -80,7 +80,7 @@ impl Log {
         Ok(appended)
     }
 
-    fn append_once(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<Appended> {
+    fn append_once(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<AppendInfo> {
         let stamped = self.config().get_message_timestamp_type() == TimestampType::LogAppendTime;
         if stamped {
             record::stamp_log_append_time(batch, now);
@@ -93,13 +93,13 @@ impl Log {
         }
         self.check_size(batch, limit)?; // under the lock, so that the settings cannot change
         let base_offset = writer.active.written().offset;
-        record::assign(batch, base_offset, self.epochs.latest());
+        record::assign_offsets(batch, base_offset, self.epochs.latest());
         let batch = Batch::first(batch)
             .ok()
             .flatten()
             .ok_or_else(|| Error::new(ErrorKind::InvalidRecord { reason: "the batch is not complete" }))?;
         if let Some(original) = writer.producers.find_duplicate(self, &batch, now)? {
-            return Ok(Appended {
+            return Ok(AppendInfo {
                 base_offset: original.base_offset(),
                 end: original.end(),
                 log_append_time: stamped.then_some(original.timestamp),
@@ -107,38 +107,40 @@ impl Log {
                 is_duplicate: true,
             });
         }
-        let guard = Appending { log: self, was_panicking: std::thread::panicking() };
-        let begins_segment = self.begin_writing(&mut writer)?;
+        let guard = AppendPanicGuard { log: self, was_panicking: std::thread::panicking() };
+        let rolled_on_open = self.open_for_writing(&mut writer)?;
         let rolled = self.must_roll(&mut writer, &batch, now);
         if rolled {
             // An append that uses the reserve must not refill it here, or it would take back its own space and retry
             // forever.
-            if !self.place.uses_reserve && !self.is_queue() && !batch.is_control() {
-                let _ = self.place.reserve.take_back(); // refill it before creating a new file
+            if !self.context.uses_reserve && !self.is_queue() && !batch.is_control() {
+                let _ = self.context.reserve.reacquire(); // refill it before creating a new file
             }
             self.roll(&mut writer)?;
         }
-        let Writer { active, writing: Some(writing), must_roll, first_append, producers, .. } = &mut *writer else {
+        let LogWriter { active, segment_writer: Some(segment_writer), must_roll, first_append, producers, .. } =
+            &mut *writer
+        else {
             return Err(Error::illegal_state("there is no segment to append to").in_partition(self.partition()));
         };
-        writing.make_room().map_err(|error| self.not_opened(active, error))?;
+        segment_writer.preallocate_if_pending().map_err(|error| self.open_error(active, error))?;
         let mut write =
-            || active.append(writing, &batch).map_err(|failure| self.write_failed(active, must_roll, failure));
+            || active.append(segment_writer, &batch).map_err(|failure| self.write_failed(active, must_roll, failure));
         if batch.is_transactional() {
             self.open_transactions.write_transactional(self, active, &batch, write)
         } else {
             write()
         }?;
-        self.place.usage.add_appended(batch.size() as u64);
+        self.context.usage.add_appended(batch.size() as u64);
         first_append.get_or_insert(now);
-        producers.note(&batch, now);
+        producers.on_append(&batch, now);
         drop(guard);
         if !self.shows_durable_only() {
-            active.show(active.written());
+            active.advance_visible(active.written());
         }
-        self.note_written(&mut writer, batch.size());
+        self.on_written(&mut writer, batch.size());
         let (end, log_append_time) = (batch.next_offset(), stamped.then_some(now));
-        Ok(Appended { base_offset, end, log_append_time, rolled: rolled || begins_segment, is_duplicate: false })
+        Ok(AppendInfo { base_offset, end, log_append_time, rolled: rolled || rolled_on_open, is_duplicate: false })
     }
 
     fn check_size(&self, batch: &[u8], limit: SizeLimit) -> Result<()> {
@@ -153,18 +155,18 @@ impl Log {
 
     /// Opens the active segment for writing, on this process's first append to it. Returns whether it rolled instead,
     /// because the segment has unverified or damaged data.
-    fn begin_writing(&self, writer: &mut Writer) -> Result<bool> {
-        if writer.writing.is_none() {
-            if !self.inherited.may_append_to_inherited(self, &writer.active) {
+    fn open_for_writing(&self, writer: &mut LogWriter) -> Result<bool> {
+        if writer.segment_writer.is_none() {
+            if !self.unverified_tail.can_append_to(self, &writer.active) {
                 self.check_failure()?; // the verification may have failed the log
                 return self.roll(writer).map(|()| true);
             }
             let active = &writer.active;
-            let opened = active.writer(self.room()).map_err(|error| self.not_opened(active, error))?;
-            writer.writing = Some(opened);
+            let opened = active.writer(self.append_options()).map_err(|error| self.open_error(active, error))?;
+            writer.segment_writer = Some(opened);
             // Readers cannot scan past a damaged header, so they would not find a batch that is appended after it.
             let (active, end) = (&writer.active, writer.active.written());
-            let reader = active.reader().map_err(|error| self.not_opened(active, error))?;
+            let reader = active.reader().map_err(|error| self.open_error(active, error))?;
             if end.file_pos > 0
                 && matches!(reader.find(end.offset - 1, end), Err(crate::segment::ReadFailure::Damage(_)))
             {
@@ -174,7 +176,7 @@ impl Log {
         Ok(false)
     }
 
-    fn not_opened(&self, active: &Segment, error: io::Error) -> Error {
+    fn open_error(&self, active: &Segment, error: io::Error) -> Error {
         Error::io("open the log", &active.path(), error).in_partition(self.partition())
     }
 
@@ -186,8 +188,8 @@ impl Log {
             self.fail(Error::storage(reason).at_file(&active.path()).at_file_pos(file_pos).caused_by(error))
         };
         match failure {
-            WriteFailure::Undone(error) if is_out_of_handles(&error) => self.not_opened(active, error),
-            WriteFailure::Undone(error) => {
+            WriteFailure::RolledBack(error) if is_out_of_handles(&error) => self.open_error(active, error),
+            WriteFailure::RolledBack(error) => {
                 let error = Error::io("write to the log", &active.path(), error).in_partition(self.partition());
                 *must_roll = !error.is_retriable();
                 if *must_roll && file_pos == 0 {
@@ -216,17 +218,17 @@ fn is_disk_full(error: &Error) -> bool {
 /// Returns whether the batch is a transaction marker. Readers wait for it, so it may use the reserve and is exempt from
 /// size limits.
 fn is_marker(batch: &[u8]) -> bool {
-    BatchHeader::of_whole(batch).is_some_and(BatchHeader::is_control)
+    BatchHeader::from_prefix_unchecked(batch).is_some_and(BatchHeader::is_control)
 }
 
 /// A guard that fails the log if an append panics, because the content of the file is then unknown. It ignores a panic
 /// that started before the append, such as one that is dropping a producer.
-struct Appending<'a> {
+struct AppendPanicGuard<'a> {
     log: &'a Log,
     was_panicking: bool,
 }
 
-impl Drop for Appending<'_> {
+impl Drop for AppendPanicGuard<'_> {
     fn drop(&mut self) {
         if !self.was_panicking && std::thread::panicking() {
             self.log.fail(Error::storage(

@@ -4,25 +4,25 @@
 //! the [write map](crate::sys::Window) is opened, instead of for each append. The map is closed by a roll, by a change
 //! of settings, by closing the log, and after a period without use.
 
-use super::{Appended, Writer};
+use super::{AppendInfo, LogWriter};
 use crate::log::Log;
 use crate::record::{self, BatchHeader};
-use crate::segment::STORED_MAX;
+use crate::segment::MAPPED_APPEND_MAX;
 use crate::types::{Durability, Offset, Timestamp, TimestampType};
 
 /// Number of small batches that are written with `pwrite` before a write map is opened, which costs as much as several
 /// writes.
-const WRITTEN_MIN: u32 = 8;
+const WRITES_BEFORE_MAPPING: u32 = 8;
 
 /// The conditions under which a batch may be appended through the current write map.
 #[derive(Debug, Default)]
-pub(super) struct Storing {
+pub(super) struct MappedAppendState {
     /// Maximum size of a mapped batch in bytes, or 0 if there is no write map.
     size_max: usize,
     /// The largest batch timestamp that does not roll the segment.
     timestamp_max: Timestamp,
     /// Whether the topic uses `LogAppendTime`.
-    stamps: bool,
+    uses_log_append_time: bool,
     /// Whether the write map has been used since the last idle check.
     is_used: bool,
     /// Number of small batches written with `pwrite` since this state was reset.
@@ -30,131 +30,145 @@ pub(super) struct Storing {
 }
 
 /// The error for a batch that does not fit into the current write map.
-struct Full;
+struct WriteMapFull;
 
 impl Log {
     /// Appends a batch through the write map if that needs neither a system call nor waiting for the writer lock.
     /// Returns its base offset.
     #[inline]
-    pub(crate) fn try_store(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
+    pub(crate) fn try_append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
         let mut writer = self.writer.try_lock()?;
-        if writer.storing.stamps {
+        if writer.mapped.uses_log_append_time {
             return None; // the caller could not be given the append time
         }
-        self.store_by(&mut writer, batch, now)?.ok()
+        self.copy_into_map(&mut writer, batch, now)?.ok()
     }
 
     /// Appends a batch through the write map, renewing the map if it is full. Returns `None` if the batch needs the
     /// regular path.
     #[inline]
-    pub(super) fn store(&self, batch: &mut [u8], now: Timestamp) -> Option<Appended> {
+    pub(super) fn append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<AppendInfo> {
         let mut writer = self.writer.lock();
-        let stamps = writer.storing.stamps;
-        if stamps {
+        let uses_log_append_time = writer.mapped.uses_log_append_time;
+        if uses_log_append_time {
             record::stamp_log_append_time(batch, now);
         }
-        let base_offset = match self.store_by(&mut writer, batch, now)? {
+        let base_offset = match self.copy_into_map(&mut writer, batch, now)? {
             Ok(base_offset) => base_offset,
-            Err(Full) => {
-                self.open_window(&mut writer);
-                if writer.storing.stamps != stamps {
+            Err(WriteMapFull) => {
+                self.open_write_map(&mut writer);
+                if writer.mapped.uses_log_append_time != uses_log_append_time {
                     return None;
                 }
-                self.store_by(&mut writer, batch, now)?.ok()?
+                self.copy_into_map(&mut writer, batch, now)?.ok()?
             }
         };
-        let end = BatchHeader::of_whole(batch).map_or(base_offset, BatchHeader::next_offset);
-        Some(Appended { base_offset, end, log_append_time: stamps.then_some(now), rolled: false, is_duplicate: false })
+        let end = BatchHeader::from_prefix_unchecked(batch).map_or(base_offset, BatchHeader::next_offset);
+        Some(AppendInfo {
+            base_offset,
+            end,
+            log_append_time: uses_log_append_time.then_some(now),
+            rolled: false,
+            is_duplicate: false,
+        })
     }
 
     /// Copies a batch into the write map and returns its base offset, or `None` if it needs the regular path.
     #[inline]
-    fn store_by(&self, writer: &mut Writer, batch: &mut [u8], now: Timestamp) -> Option<Result<Offset, Full>> {
-        let Writer { active, writing: Some(writing), storing, producers, .. } = writer else { return None };
-        if storing.size_max < batch.len() || self.failure.get().is_some() {
+    fn copy_into_map(
+        &self,
+        writer: &mut LogWriter,
+        batch: &mut [u8],
+        now: Timestamp,
+    ) -> Option<Result<Offset, WriteMapFull>> {
+        let LogWriter { active, segment_writer: Some(segment_writer), mapped, producers, .. } = writer else {
+            return None;
+        };
+        if mapped.size_max < batch.len() || self.failure.get().is_some() {
             return None;
         }
         let base_offset = active.written().offset;
-        record::assign(batch, base_offset, self.epochs.latest());
-        let header = BatchHeader::of_whole(batch)?;
-        if storing.timestamp_max < header.max_timestamp() {
+        record::assign_offsets(batch, base_offset, self.epochs.latest());
+        let header = BatchHeader::from_prefix_unchecked(batch)?;
+        if mapped.timestamp_max < header.max_timestamp() {
             return None;
         }
         let producer = match header.producer_id() {
-            Some(_) => Some(producers.expecting(header)?), // the regular path handles errors and duplicates
+            Some(_) => Some(producers.state_if_in_sequence(header)?), // the regular path handles errors and duplicates
             None => None,
         };
-        if !active.store(writing, batch, header) {
-            return Some(Err(Full));
+        if !active.append_mapped(segment_writer, batch, header) {
+            return Some(Err(WriteMapFull));
         }
         if let Some(producer) = producer {
-            producer.note(header, now);
+            producer.record_append(header, now);
         }
-        storing.is_used = true;
-        self.place.usage.add_appended(batch.len() as u64);
+        mapped.is_used = true;
+        self.context.usage.add_appended(batch.len() as u64);
         Some(Ok(base_offset))
     }
 
     /// Counts a batch that was written with `pwrite`, and opens a write map after enough small ones.
-    pub(super) fn note_written(&self, writer: &mut Writer, size: usize) {
-        if size > STORED_MAX as usize {
-            return writer.stop_storing(); // it may have passed the end of the write map
+    pub(super) fn on_written(&self, writer: &mut LogWriter, size: usize) {
+        if size > MAPPED_APPEND_MAX as usize {
+            return writer.close_write_map(); // it may have passed the end of the write map
         }
-        let storing = &mut writer.storing;
-        storing.written = storing.written.saturating_add(1);
-        if storing.written == WRITTEN_MIN {
-            self.open_window(writer);
+        let mapped = &mut writer.mapped;
+        mapped.written = mapped.written.saturating_add(1);
+        if mapped.written == WRITES_BEFORE_MAPPING {
+            self.open_write_map(writer);
         }
     }
 
     /// Opens a write map, if the settings and the disk allow it.
     #[cold]
-    fn open_window(&self, writer: &mut Writer) {
-        writer.stop_storing();
-        writer.storing.written = WRITTEN_MIN; // so that a failure is not retried on every append
+    fn open_write_map(&self, writer: &mut LogWriter) {
+        writer.close_write_map();
+        writer.mapped.written = WRITES_BEFORE_MAPPING; // so that a failure is not retried on every append
         let config = self.config();
         if self.is_large_for_queue(writer.end().file_pos) {
             return; // the next batch takes the regular path, which rolls
         }
         self.grow_workspace(usize::MAX); // mapped appends do not grow it
         // Refilling the reserve takes priority over allocating a write map.
-        let may_store =
-            config.get_durability() == Durability::Os && !writer.must_roll && self.place.reserve.make_whole().is_ok();
+        let may_map = config.get_durability() == Durability::Os
+            && !writer.must_roll
+            && self.context.reserve.restore_if_depleted().is_ok();
         let timestamp_max = self.timestamp_max(writer);
-        let Writer { active, writing, storing, .. } = writer;
-        let (Some(timestamp_max), Some(writing)) = (timestamp_max.filter(|_| may_store), writing) else {
+        let LogWriter { active, segment_writer, mapped, .. } = writer;
+        let (Some(timestamp_max), Some(segment_writer)) = (timestamp_max.filter(|_| may_map), segment_writer) else {
             return;
         };
         // The write map can extend to the segment's capacity, which a lowered `segment.bytes` no longer allows.
-        let is_possible = writing.capacity() <= self.segment_bytes() && writing.has_windows();
-        if is_possible && active.open_window(writing).is_ok() {
-            let size_max = config.get_max_message_bytes().min(STORED_MAX as usize);
-            let stamps = config.get_message_timestamp_type() == TimestampType::LogAppendTime;
-            *storing = Storing { size_max, timestamp_max, stamps, is_used: true, written: 0 };
+        let is_possible = segment_writer.capacity() <= self.segment_bytes() && segment_writer.supports_write_maps();
+        if is_possible && active.open_write_map(segment_writer).is_ok() {
+            let size_max = config.get_max_message_bytes().min(MAPPED_APPEND_MAX as usize);
+            let uses_log_append_time = config.get_message_timestamp_type() == TimestampType::LogAppendTime;
+            *mapped = MappedAppendState { size_max, timestamp_max, uses_log_append_time, is_used: true, written: 0 };
         }
     }
 
     /// Closes the write map if it has not been used since the last call, and shrinks later maps if the append rate is
     /// low.
-    pub(super) fn close_idle_window(&self, writer: &mut Writer) {
-        if !std::mem::take(&mut writer.storing.is_used) {
-            writer.stop_storing(); // also allows a failed open to be retried
+    pub(super) fn close_idle_write_map(&self, writer: &mut LogWriter) {
+        if !std::mem::take(&mut writer.mapped.is_used) {
+            writer.close_write_map(); // also allows a failed open to be retried
         }
         if !writer.closed
             && self.failure.get().is_none()
-            && let Some(writing) = &mut writer.writing
+            && let Some(segment_writer) = &mut writer.segment_writer
         {
-            writing.slow_down();
+            segment_writer.shrink_write_map();
         }
     }
 }
 
-impl Writer {
+impl LogWriter {
     /// Closes the write map, so that batches take the regular path until a new one is opened.
-    pub(in crate::log) fn stop_storing(&mut self) {
-        self.storing = Storing::default();
-        if let Some(writing) = &mut self.writing {
-            writing.close_window();
+    pub(in crate::log) fn close_write_map(&mut self) {
+        self.mapped = MappedAppendState::default();
+        if let Some(segment_writer) = &mut self.segment_writer {
+            segment_writer.close_write_map();
         }
     }
 }
@@ -165,17 +179,17 @@ mod tests {
 
     use super::*;
     use crate::config::TopicConfig;
-    use crate::log::{FetchBudget, LeftBy, LogPlace};
+    use crate::log::{FetchBudget, LastShutdown, LogContext};
     use crate::record::{BatchBuilder, Compression};
     use crate::sync::Arc;
     use crate::sys::{OpenFiles, RealDisk};
     use crate::types::{ReadMode, TopicPartition};
 
     fn open(dir: &Path, mode: ReadMode, config: &TopicConfig) -> Log {
-        let place = LogPlace {
+        let context = LogContext {
             partition: TopicPartition::new("t", 0),
             dir: dir.into(),
-            disk: Arc::new(RealDisk::reading(mode)),
+            disk: Arc::new(RealDisk::with_read_mode(mode)),
             open_files: OpenFiles::with_mode(mode, 8, 8),
             usage: Arc::default(),
             reserve: Arc::default(),
@@ -183,19 +197,19 @@ mod tests {
             config: config.clone(),
             gaps_below: Offset::MAX,
         };
-        Log::open(place, LeftBy::Crash).unwrap().0
+        Log::open(context, LastShutdown::Crash).unwrap().0
     }
 
     /// Appends a batch with one record from an idempotent producer.
-    fn append(log: &Log, number: i32, timestamp: Timestamp, len: usize) -> Appended {
+    fn append(log: &Log, number: i32, timestamp: Timestamp, len: usize) -> AppendInfo {
         let mut builder = BatchBuilder::new();
         builder.push(timestamp, None, Some(&vec![number as u8; len]), std::iter::empty());
         builder.set_producer(7, 0, number);
         log.append(builder.finish(Compression::None, None).unwrap(), timestamp).unwrap()
     }
 
-    fn is_storing(log: &Log) -> bool {
-        log.writer.lock().storing.size_max > 0
+    fn has_write_map(log: &Log) -> bool {
+        log.writer.lock().mapped.size_max > 0
     }
 
     fn values(log: &Log) -> Vec<(u8, usize)> {
@@ -206,7 +220,7 @@ mod tests {
     /// Appends small batches and one that is too large for a write map, with rolls by size and by time.
     fn fill(log: &Log) {
         for number in 0..200 {
-            let len = if number == 50 { STORED_MAX as usize + 1 } else { 40 + number as usize };
+            let len = if number == 50 { MAPPED_APPEND_MAX as usize + 1 } else { 40 + number as usize };
             let timestamp = if number < 120 { 1000 } else { 1_000_000 };
             assert_eq!(append(log, number, timestamp, len).base_offset, Offset::from(number));
         }
@@ -230,7 +244,7 @@ mod tests {
         let [stored, written] = [0, 1].map(|at| open(dirs[at].path(), modes[at], &config));
         fill(&stored);
         fill(&written);
-        assert!(!is_storing(&written));
+        assert!(!has_write_map(&written));
         assert_eq!(values(&stored), values(&written));
         assert_eq!((stored.log_end(), stored.size()), (written.log_end(), written.size()));
         stored.close().unwrap();
@@ -248,12 +262,12 @@ mod tests {
         let config = TopicConfig::new().durability(Durability::Os);
         let log = open(dir.path(), ReadMode::Mmap, &config);
         (0..100).for_each(|number| _ = append(&log, number, 1000, 100));
-        let has_windows = is_storing(&log);
+        let is_mapped = has_write_map(&log);
         drop(log);
         let len = std::fs::metadata(dir.path().join("00000000000000000000.log")).unwrap().len();
         let log = open(dir.path(), ReadMode::Mmap, &config);
         assert_eq!((log.log_end(), values(&log).len()), (100, 100));
-        assert!(!has_windows || log.size() < len, "the write map should have left a preallocated tail");
+        assert!(!is_mapped || log.size() < len, "the write map should have left a preallocated tail");
         assert_eq!(append(&log, 100, 1000, 100).base_offset, 100);
     }
 
@@ -263,20 +277,20 @@ mod tests {
         let config = TopicConfig::new().durability(Durability::Os);
         let log = open(dir.path(), ReadMode::Mmap, &config);
         append(&log, 0, 1000, 100);
-        assert!(!is_storing(&log), "the first batches should use pwrite");
+        assert!(!has_write_map(&log), "the first batches should use pwrite");
         let append_some = |log: &Log| {
             let next = log.log_end() as i32;
             (next..next + 20).for_each(|number| _ = append(log, number, 1000, 100));
-            is_storing(log)
+            has_write_map(log)
         };
         if !append_some(&log) {
             println!("skipped: the temporary file system does not support mapped appends");
             return;
         }
         log.roll_by_clock(1000).unwrap();
-        assert!(is_storing(&log));
+        assert!(has_write_map(&log));
         log.roll_by_clock(1000).unwrap();
-        assert!(!is_storing(&log), "a write map that is unused between two checks should be closed");
+        assert!(!has_write_map(&log), "a write map that is unused between two checks should be closed");
         let len = std::fs::metadata(dir.path().join("00000000000000000000.log")).unwrap().len();
         assert_eq!(len, log.size(), "the preallocated tail should be released");
         assert!(append_some(&log));
@@ -298,9 +312,9 @@ mod tests {
         let log = open(dir.path(), ReadMode::Mmap, &TopicConfig::new().durability(Durability::Os));
         (0..20).for_each(|number| _ = append(&log, number, 1000, 100));
         let len = || std::fs::metadata(dir.path().join("00000000000000000000.log")).unwrap().len();
-        let has_windows = is_storing(&log);
+        let is_mapped = has_write_map(&log);
         append(&log, 20, 1000, 20_000);
-        assert!(!has_windows || log.size() < len(), "the write map should have left a preallocated tail");
+        assert!(!is_mapped || log.size() < len(), "the write map should have left a preallocated tail");
         log.roll_by_clock(1000).unwrap();
         assert_eq!(len(), log.size());
     }

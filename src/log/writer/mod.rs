@@ -18,20 +18,20 @@ mod roll;
 
 use std::time::Duration;
 
-use self::mapped_append::Storing;
-use super::producer::manager::Producers;
-use crate::segment::{End, Segment, SegmentWriter};
+use self::mapped_append::MappedAppendState;
+use super::producer::manager::ProducerStateManager;
+use crate::segment::{Segment, SegmentEnd, SegmentWriter};
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
-pub(crate) use append::Appended;
+pub(crate) use append::AppendInfo;
 
 /// The state of the write path, protected by the writer lock.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(super) struct LogWriter {
     active: Arc<Segment>,
     /// The writer of the active segment, opened by this process's first append.
-    writing: Option<SegmentWriter>,
+    segment_writer: Option<SegmentWriter>,
     /// The time of this process's first append to the active segment. It determines the age if the records have no
     /// timestamps.
     first_append: Option<Timestamp>,
@@ -41,35 +41,35 @@ pub(super) struct Writer {
     /// rolls, because some file systems report success for another write to the same location and read back zeros.
     must_roll: bool,
     /// The state of the idempotent producers.
-    producers: Producers,
+    producers: ProducerStateManager,
     /// The conditions under which a batch may take the mapped fast path.
-    storing: Storing,
+    mapped: MappedAppendState,
     /// Whether the log has been closed and rejects appends.
     closed: bool,
 }
 
-impl Writer {
+impl LogWriter {
     /// Creates a writer for `active`. The segment's file is not opened until the first append.
-    pub(super) fn new(active: Arc<Segment>, producers: Producers) -> Self {
-        Writer {
+    pub(super) fn new(active: Arc<Segment>, producers: ProducerStateManager) -> Self {
+        LogWriter {
             active,
-            writing: None,
+            segment_writer: None,
             first_append: None,
             jitter: None,
             must_roll: false,
             producers,
-            storing: Storing::default(),
+            mapped: MappedAppendState::default(),
             closed: false,
         }
     }
 
     /// Returns the offset and file position of the next batch.
-    pub(super) fn end(&self) -> End {
+    pub(super) fn end(&self) -> SegmentEnd {
         self.active.written()
     }
 
     /// Returns the state of the idempotent producers.
-    pub(super) fn producers(&mut self) -> &mut Producers {
+    pub(super) fn producers(&mut self) -> &mut ProducerStateManager {
         &mut self.producers
     }
 
@@ -80,16 +80,16 @@ impl Writer {
 
     /// Rejects all further appends. Returns whether the writer was already closed.
     pub(super) fn close(&mut self) -> bool {
-        self.stop_storing();
-        if let Some(writing) = self.writing.as_ref().filter(|_| !self.closed) {
-            writing.finish();
+        self.close_write_map();
+        if let Some(segment_writer) = self.segment_writer.as_ref().filter(|_| !self.closed) {
+            segment_writer.finish();
         }
         std::mem::replace(&mut self.closed, true)
     }
 
     /// Releases the active segment's file handle. A later append would reopen it.
-    pub(super) fn let_go(&mut self) {
-        self.stop_storing();
-        self.writing = None;
+    pub(super) fn release_file(&mut self) {
+        self.close_write_map();
+        self.segment_writer = None;
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::Writer;
+use super::LogWriter;
 use crate::error::{Error, Result};
 use crate::log::Log;
 use crate::record::Batch;
-use crate::segment::{Room, Segment, SegmentFile, SegmentWriter};
+use crate::segment::{AppendOptions, Segment, SegmentFile, SegmentWriter};
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp};
 
@@ -17,20 +17,20 @@ impl Log {
     /// Returns whether `batch` must be appended to a new segment.
     ///
     /// Follows Kafka's `LogSegment.shouldRoll`, without the condition for a full index, because indexes grow in memory.
-    pub(super) fn must_roll(&self, writer: &mut Writer, batch: &Batch<'_>, now: Timestamp) -> bool {
+    pub(super) fn must_roll(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
         let (base, end) = (writer.active.base(), writer.active.written());
         // A segment that was already larger than `segment.bytes` when it was opened has a larger map, but the same
         // limit.
-        let capacity = writer.writing.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
+        let capacity = writer.segment_writer.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
         let full = u64::from(end.file_pos) + batch.size() as u64 > u64::from(capacity)
             || self.is_large_for_queue(end.file_pos);
-        let too_far = batch.last_offset() - base > Offset::from(i32::MAX);
-        full || too_far || writer.must_roll || (end.file_pos > 0 && self.is_too_old(writer, batch, now))
+        let is_offset_overflow = batch.last_offset() - base > Offset::from(i32::MAX);
+        full || is_offset_overflow || writer.must_roll || (end.file_pos > 0 && self.is_too_old(writer, batch, now))
     }
 
     /// Returns whether the segment must roll by age. The age is the difference between the timestamps of `batch` and of
     /// the segment's first batch, or the wall-clock time since the first append if the first batch has no timestamp.
-    fn is_too_old(&self, writer: &mut Writer, batch: &Batch<'_>, now: Timestamp) -> bool {
+    fn is_too_old(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
         let age_max = self.age_max(writer);
         let age = match first_timestamp(writer) {
             Some(timestamp) => batch.max_timestamp().saturating_sub(timestamp),
@@ -41,7 +41,7 @@ impl Log {
 
     /// Returns the largest batch timestamp that does not roll the active segment, or `None` if its age depends on the
     /// wall clock.
-    pub(super) fn timestamp_max(&self, writer: &mut Writer) -> Option<Timestamp> {
+    pub(super) fn timestamp_max(&self, writer: &mut LogWriter) -> Option<Timestamp> {
         let age_max = self.age_max(writer);
         first_timestamp(writer).map(|first| first.saturating_add(age_max))
     }
@@ -54,7 +54,7 @@ impl Log {
     /// An I/O error from creating the new segment. The active segment is then unchanged.
     pub(crate) fn roll_by_clock(&self, now: Timestamp) -> Result<bool> {
         let mut writer = self.writer.lock();
-        self.close_idle_window(&mut writer);
+        self.close_idle_write_map(&mut writer);
         let is_empty = writer.active.written().file_pos == 0;
         if !self.config().get_segment_roll_timer() || is_empty || writer.closed || self.failure.get().is_some() {
             return Ok(false);
@@ -70,90 +70,90 @@ impl Log {
     }
 
     /// Returns the age in milliseconds at which the active segment rolls. The jitter is drawn once per segment.
-    fn age_max(&self, writer: &mut Writer) -> i64 {
+    fn age_max(&self, writer: &mut LogWriter) -> i64 {
         let (mut age, jitter) = (self.config().get_segment_age(), self.config().get_segment_jitter());
         if self.config().get_cleanup_policy().compacts() {
             age = age.min(self.config().get_max_compaction_lag()); // the active segment is never compacted
         }
-        let drawn = *writer.jitter.get_or_insert_with(|| draw_below(jitter.min(age)));
+        let drawn = *writer.jitter.get_or_insert_with(|| random_below(jitter.min(age)));
         i64::try_from((age - drawn.min(age)).as_millis()).unwrap_or(i64::MAX)
     }
 
     /// Starts a new active segment at the log end offset. The old one is sealed later, outside the writer lock, by
     /// [`seal_rolled`](Log::seal_rolled). An empty active segment is enlarged instead of rolled.
-    pub(in crate::log) fn roll(&self, writer: &mut Writer) -> Result<()> {
+    pub(in crate::log) fn roll(&self, writer: &mut LogWriter) -> Result<()> {
         if writer.active.written().file_pos == 0 {
-            return self.widen_empty(writer);
+            return self.enlarge_empty_segment(writer);
         }
-        self.roll_to(writer, self.room())
+        self.roll_to(writer, self.append_options())
     }
 
     /// Like [`roll`](Log::roll), for a non-empty active segment that is about to be deleted. Preallocation of the new
     /// segment is deferred to its first append, because the disk may be full until then.
-    pub(in crate::log) fn roll_without_room(&self, writer: &mut Writer) -> Result<()> {
-        self.roll_to(writer, Room { preallocate: false, ..self.room() })?;
-        writer.writing = None; // the first append reopens it with the current settings
+    pub(in crate::log) fn roll_without_preallocation(&self, writer: &mut LogWriter) -> Result<()> {
+        self.roll_to(writer, AppendOptions { preallocate: false, ..self.append_options() })?;
+        writer.segment_writer = None; // the first append reopens it with the current settings
         Ok(())
     }
 
-    fn roll_to(&self, writer: &mut Writer, room: Room) -> Result<()> {
+    fn roll_to(&self, writer: &mut LogWriter, options: AppendOptions) -> Result<()> {
         let base = writer.active.written().offset;
-        let place = self.new_segment_place(base);
-        let path = place.path(SegmentFile::Log);
-        let (active, writing) = Segment::create(place, room).map_err(|error| {
-            let left_behind = error.kind() == io::ErrorKind::Other;
+        let segment_context = self.new_segment_context(base);
+        let path = segment_context.path(SegmentFile::Log);
+        let (active, segment_writer) = Segment::create(segment_context, options).map_err(|error| {
+            let is_file_left = error.kind() == io::ErrorKind::Other;
             let error = Error::io("create the segment", &path, error).in_partition(self.partition());
-            if left_behind {
+            if is_file_left {
                 let reason = "a new segment could be neither created nor removed again, so the partition accepts no more \
                  writes; close the broker and open it again";
                 return self.fail(Error::storage(reason).at_file(&path).caused_by(error));
             }
             error
         })?;
-        if let Some(writing) = &writer.writing {
-            writing.finish();
+        if let Some(segment_writer) = &writer.segment_writer {
+            segment_writer.finish();
         }
         self.view.replace(writer, self.view.load().rolled_to(Arc::clone(&active)));
-        writer.stop_storing();
+        writer.close_write_map();
         writer.active = active;
-        writer.writing = Some(writing);
+        writer.segment_writer = Some(segment_writer);
         writer.first_append = None;
         writer.jitter = None;
         writer.must_roll = false;
-        writer.producers.note_roll(base);
+        writer.producers.on_roll(base);
         Ok(())
     }
 
     /// Reopens the empty active segment with the capacity of the current settings.
     ///
     /// The file is reused, because a failure to recreate it would leave the log without an active segment.
-    fn widen_empty(&self, writer: &mut Writer) -> Result<()> {
-        let active = Arc::new(Segment::open(self.new_segment_place(writer.active.base()), writer.active.written()));
-        active.forget_entry(); // `Segment::open` assumes that the file's name is durable
-        let writing = active
-            .writer(self.room())
+    fn enlarge_empty_segment(&self, writer: &mut LogWriter) -> Result<()> {
+        let active = Arc::new(Segment::open(self.new_segment_context(writer.active.base()), writer.active.written()));
+        active.mark_entry_unsynced(); // `Segment::open` assumes that the file's name is durable
+        let segment_writer = active
+            .writer(self.append_options())
             .map_err(|error| Error::io("open the segment", &active.path(), error).in_partition(self.partition()))?;
         let view = self.view.load_full();
         let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
-        self.view.replace(writer, view.with(sealed, Arc::clone(&active)));
+        self.view.replace(writer, view.with_segments(sealed, Arc::clone(&active)));
         writer.active = active;
-        writer.writing = Some(writing);
+        writer.segment_writer = Some(segment_writer);
         writer.must_roll = false;
-        writer.stop_storing();
+        writer.close_write_map();
         Ok(())
     }
 }
 
 /// Returns the largest timestamp of the active segment's first batch.
-fn first_timestamp(writer: &Writer) -> Option<Timestamp> {
-    match &writer.writing {
-        Some(writing) => writing.first_timestamp(),
+fn first_timestamp(writer: &LogWriter) -> Option<Timestamp> {
+    match &writer.segment_writer {
+        Some(segment_writer) => segment_writer.first_timestamp(),
         None => writer.active.reader().ok()?.first_timestamp(writer.active.written()),
     }
 }
 
 /// Returns a random duration below `limit`.
-fn draw_below(limit: Duration) -> Duration {
+fn random_below(limit: Duration) -> Duration {
     let millis = limit.as_millis();
     Duration::from_millis(u64::try_from(Uuid::new_v4().as_u128() % millis.max(1)).unwrap_or(0))
 }
@@ -164,8 +164,8 @@ mod tests {
 
     #[test]
     fn jitter_is_spread_below_its_limit() {
-        assert_eq!(draw_below(Duration::ZERO), Duration::ZERO);
-        let drawn: Vec<_> = (0..100).map(|_| draw_below(Duration::from_secs(1000))).collect();
+        assert_eq!(random_below(Duration::ZERO), Duration::ZERO);
+        let drawn: Vec<_> = (0..100).map(|_| random_below(Duration::from_secs(1000))).collect();
         assert!(drawn.iter().all(|drawn| *drawn < Duration::from_secs(1000)));
         assert!(drawn.iter().any(|drawn| *drawn > Duration::from_secs(500)));
         assert!(drawn.iter().any(|drawn| *drawn < Duration::from_secs(500)));

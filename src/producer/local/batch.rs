@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::accumulator::PartitionQueue;
 use crate::config::Acks;
 use crate::error::{Error, Result};
-use crate::log::Appended;
+use crate::log::AppendInfo;
 use crate::sync::{Arc, OnceLock};
 use crate::topic::Partition;
 use crate::wait::{Waiter, Waiters};
@@ -21,43 +21,43 @@ pub(in crate::producer) struct SentBatch {
     /// The time at which its first record was added.
     pub(in crate::producer) opened: Instant,
     /// Set once, when the batch is written, fails or expires.
-    outcome: OnceLock<Outcome>,
-    /// The waiters for the result. They wait for the value [`SETTLED`].
-    settled: Waiters,
+    outcome: OnceLock<BatchResult>,
+    /// The waiters for the result. They wait for the value [`COMPLETED`].
+    waiters: Waiters,
 }
 
 /// The result of writing a batch.
 #[derive(Debug)]
-pub(in crate::producer) enum Outcome {
+pub(in crate::producer) enum BatchResult {
     /// The batch was written, or failed, as a whole.
-    Whole(Result<Appended>),
+    Whole(Result<AppendInfo>),
     /// The batch was too large and was split. Each part has the offset delta of its first record and its result, in
     /// order.
-    Split(Vec<(i32, Result<Appended>)>),
+    Split(Vec<(i32, Result<AppendInfo>)>),
 }
 
-impl Outcome {
+impl BatchResult {
     /// Returns the first error, if any part of the batch failed.
     pub(in crate::producer) fn error(&self) -> Option<&Error> {
         match self {
-            Outcome::Whole(appended) => appended.as_ref().err(),
-            Outcome::Split(pieces) => pieces.iter().find_map(|(_, appended)| appended.as_ref().err()),
+            BatchResult::Whole(appended) => appended.as_ref().err(),
+            BatchResult::Split(parts) => parts.iter().find_map(|(_, appended)| appended.as_ref().err()),
         }
     }
 
     /// Returns how many of the batch's `count` records failed.
-    pub(in crate::producer) fn errors(&self, count: i32) -> i32 {
+    pub(in crate::producer) fn error_count(&self, count: i32) -> i32 {
         match self {
-            Outcome::Whole(appended) => {
+            BatchResult::Whole(appended) => {
                 if appended.is_ok() {
                     0
                 } else {
                     count
                 }
             }
-            Outcome::Split(pieces) => {
-                let ends = pieces.iter().skip(1).map(|(from, _)| *from).chain([count]);
-                pieces
+            BatchResult::Split(parts) => {
+                let ends = parts.iter().skip(1).map(|(from, _)| *from).chain([count]);
+                parts
                     .iter()
                     .zip(ends)
                     .filter(|((_, appended), _)| appended.is_err())
@@ -69,7 +69,7 @@ impl Outcome {
 }
 
 /// The value that waiters register for, and that is signalled when the batch has a result.
-const SETTLED: i64 = 1;
+const COMPLETED: i64 = 1;
 
 impl SentBatch {
     pub(in crate::producer) fn new(
@@ -79,40 +79,40 @@ impl SentBatch {
         acks: Acks,
         opened: Instant,
     ) -> Self {
-        let (outcome, settled) = (OnceLock::new(), Waiters::default());
-        SentBatch { queue, partition, number, acks, opened, outcome, settled }
+        let (outcome, waiters) = (OnceLock::new(), Waiters::default());
+        SentBatch { queue, partition, number, acks, opened, outcome, waiters }
     }
 
     /// Sets the result unless the batch already has one, and returns whether it was set. The caller must notify waiters
     /// separately, with [`wake`](SentBatch::wake).
-    pub(in crate::producer) fn settle(&self, outcome: Outcome) -> bool {
+    pub(in crate::producer) fn complete(&self, outcome: BatchResult) -> bool {
         self.outcome.set(outcome).is_ok()
     }
 
     /// Wakes the waiters for the result. The caller must hold no lock, because woken tasks may run inside this call.
     pub(super) fn wake(&self) {
-        self.settled.wake(SETTLED);
+        self.waiters.wake(COMPLETED);
     }
 
-    pub(in crate::producer) fn is_settled(&self) -> bool {
+    pub(in crate::producer) fn is_completed(&self) -> bool {
         self.outcome.get().is_some()
     }
 
     /// Returns whether the batch was split into parts with separate results.
-    pub(in crate::producer) fn is_in_pieces(&self) -> bool {
-        matches!(self.outcome.get(), Some(Outcome::Split(_)))
+    pub(in crate::producer) fn is_split(&self) -> bool {
+        matches!(self.outcome.get(), Some(BatchResult::Split(_)))
     }
 
     /// Returns the offset of the record with this offset delta, and the append that contained it. Returns `None` while
     /// the batch has no result.
-    pub(in crate::producer) fn appended(&self, delta: i32) -> Option<Result<(i64, Appended)>> {
-        let at = |from: i32, appended: &Result<Appended>| {
+    pub(in crate::producer) fn appended(&self, delta: i32) -> Option<Result<(i64, AppendInfo)>> {
+        let at = |from: i32, appended: &Result<AppendInfo>| {
             let appended = appended.as_ref().map_err(Error::clone)?;
             Ok((appended.base_offset + i64::from(delta - from), *appended))
         };
         Some(match self.outcome.get()? {
-            Outcome::Whole(appended) => at(0, appended),
-            Outcome::Split(pieces) => match pieces.iter().rev().find(|(from, _)| *from <= delta) {
+            BatchResult::Whole(appended) => at(0, appended),
+            BatchResult::Split(parts) => match parts.iter().rev().find(|(from, _)| *from <= delta) {
                 Some((from, appended)) => at(*from, appended),
                 None => Err(Error::illegal_state("internal error: the record is in no part of its split batch")),
             },
@@ -126,44 +126,44 @@ impl SentBatch {
 
     /// Returns how many of its `count` records failed.
     pub(in crate::producer) fn error_count(&self, count: i32) -> i32 {
-        self.outcome.get().map_or(0, |outcome| outcome.errors(count))
+        self.outcome.get().map_or(0, |outcome| outcome.error_count(count))
     }
 
     /// Returns the end offset of the last part of the batch that was appended, if any.
     pub(in crate::producer) fn end(&self) -> Option<i64> {
         match self.outcome.get()? {
-            Outcome::Whole(appended) => appended.as_ref().ok().map(|appended| appended.end),
-            Outcome::Split(pieces) => {
-                pieces.iter().rev().find_map(|(_, appended)| appended.as_ref().ok()).map(|appended| appended.end)
+            BatchResult::Whole(appended) => appended.as_ref().ok().map(|appended| appended.end),
+            BatchResult::Split(parts) => {
+                parts.iter().rev().find_map(|(_, appended)| appended.as_ref().ok()).map(|appended| appended.end)
             }
         }
     }
 
     /// Registers `waiter` to be woken when the batch has a result. The caller must check the result again afterwards.
     pub(in crate::producer) fn add_waiter(&self, waiter: &Arc<Waiter>) {
-        self.settled.add(SETTLED, waiter);
+        self.waiters.add(COMPLETED, waiter);
     }
 
     pub(in crate::producer) fn remove_waiter(&self, waiter: &Arc<Waiter>) {
-        self.settled.remove(waiter);
+        self.waiters.remove(waiter);
     }
 
     /// Returns whether any waiter is registered. Call it after setting the result.
-    pub(super) fn is_waited_for(&self) -> bool {
-        !Waiters::are_idle([&self.settled, &self.settled])
+    pub(super) fn has_waiters(&self) -> bool {
+        !Waiters::are_idle([&self.waiters, &self.waiters])
     }
 
     /// Blocks until the batch has a result or `deadline` passes. Returns whether it has one.
-    pub(super) fn wait_settled(&self, deadline: Option<Instant>) -> bool {
-        if self.is_settled() {
+    pub(super) fn wait_completed(&self, deadline: Option<Instant>) -> bool {
+        if self.is_completed() {
             return true;
         }
         let waiter = Arc::<Waiter>::default();
         self.add_waiter(&waiter);
-        while !self.is_settled() {
+        while !self.is_completed() {
             if !waiter.wait_until(deadline) {
                 self.remove_waiter(&waiter);
-                return self.is_settled();
+                return self.is_completed();
             }
         }
         true

@@ -14,21 +14,21 @@ use crate::types::Timestamp;
 
 /// A cached timestamp, and the range of CPU ticks in which it is known to be valid.
 #[derive(Clone, Copy)]
-struct Millisecond {
+struct CachedMillisecond {
     timestamp: Timestamp,
     from: u64,
     until: u64,
 }
 
 thread_local! {
-    static LAST: Cell<Millisecond> = const { Cell::new(Millisecond { timestamp: 0, from: 0, until: 0 }) };
+    static CACHED: Cell<CachedMillisecond> = const { Cell::new(CachedMillisecond { timestamp: 0, from: 0, until: 0 }) };
 }
 
 /// Returns the current time of `clock`, from the cache if possible.
 #[inline]
 pub(in crate::producer) fn now(clock: &dyn Clock) -> Timestamp {
     let Some(tick) = ticks().filter(|_| clock.is_system()) else { return clock.now() };
-    match LAST.try_with(Cell::get) {
+    match CACHED.try_with(Cell::get) {
         Ok(last) if last.from <= tick && tick < last.until => last.timestamp,
         _ => read(clock, tick),
     }
@@ -42,34 +42,34 @@ fn read(clock: &dyn Clock, tick: u64) -> Timestamp {
     if let Some(rate) = rate(clock, tick) {
         let left = 1_000_000 - u64::from(since_epoch.subsec_nanos()) % 1_000_000;
         let until = tick.saturating_add((left as f64 * rate) as u64);
-        let _ = LAST.try_with(|last| last.set(Millisecond { timestamp, from: tick, until }));
+        let _ = CACHED.try_with(|last| last.set(CachedMillisecond { timestamp, from: tick, until }));
     }
     timestamp
 }
 
 /// Returns a deliberately low estimate of the CPU ticks per nanosecond, or `None` until it has been calibrated.
 fn rate(clock: &dyn Clock, tick: u64) -> Option<f64> {
-    static BEGAN: OnceLock<(Instant, u64)> = OnceLock::new();
+    static CALIBRATION_START: OnceLock<(Instant, u64)> = OnceLock::new();
     static RATE: OnceLock<f64> = OnceLock::new();
     if let Some(rate) = RATE.get() {
         return Some(*rate);
     }
     let now = clock.instant();
-    let (began, first_tick) = *BEGAN.get_or_init(|| (now, tick));
-    let elapsed = now.saturating_duration_since(began);
-    if elapsed < MEASURED_FOR {
+    let (started, first_tick) = *CALIBRATION_START.get_or_init(|| (now, tick));
+    let elapsed = now.saturating_duration_since(started);
+    if elapsed < CALIBRATION_TIME {
         return None;
     }
     // `tick` was read before `now`, which errs toward too few ticks.
-    let rate = tick.saturating_sub(first_tick) as f64 / elapsed.as_nanos() as f64 * SPARE;
+    let rate = tick.saturating_sub(first_tick) as f64 / elapsed.as_nanos() as f64 * SAFETY_FACTOR;
     Some(*RATE.get_or_init(|| rate))
 }
 
 /// Duration of the calibration. It is long enough that being preempted between two readings hardly matters.
-const MEASURED_FOR: Duration = Duration::from_millis(200);
+const CALIBRATION_TIME: Duration = Duration::from_millis(200);
 
 /// Factor applied to the tick rate, so that a cached millisecond expires early rather than late.
-const SPARE: f64 = 0.9;
+const SAFETY_FACTOR: f64 = 0.9;
 
 #[cfg(test)]
 mod tests {
@@ -81,15 +81,15 @@ mod tests {
     fn cached_time_matches_system_clock() {
         let clock = SystemClock;
         let end = clock.instant() + Duration::from_millis(300);
-        let (mut held, mut asked) = (0_u64, 0_u64);
+        let (mut hits, mut calls) = (0_u64, 0_u64);
         while clock.instant() < end {
-            let (known, before) = (LAST.get().from, clock.now());
+            let (known, before) = (CACHED.get().from, clock.now());
             let found = now(&clock);
             let after = clock.now();
             assert!(before <= found && found <= after, "{before} {found} {after}");
-            asked += 1;
-            held += u64::from(known > 0 && LAST.get().from == known); // a cache hit
+            calls += 1;
+            hits += u64::from(known > 0 && CACHED.get().from == known); // a cache hit
         }
-        assert!(ticks().is_none() || held > asked / 20, "the cache must be used: {held} hits in {asked} calls");
+        assert!(ticks().is_none() || hits > calls / 20, "the cache must be used: {hits} hits in {calls} calls");
     }
 }

@@ -27,82 +27,82 @@ pub(in crate::producer) struct Callbacks {
     /// Number of callbacks that are queued or running. Increased under the lock of `pending`, and decreased after a
     /// callback has run. Reading a stale value is equivalent to having called earlier.
     count: AtomicUsize,
-    line: Mutex<VecDeque<Pending>>,
+    pending: Mutex<VecDeque<PendingCallback>>,
     /// Held by the thread that runs the callbacks.
     running: Mutex<()>,
     /// Tells the holder of `running` to check the queue again. Set before trying that lock, and cleared by its holder.
-    again: AtomicBool,
+    recheck: AtomicBool,
 }
 
-struct Pending {
+struct PendingCallback {
     /// The sort key: the batch number, and the record's index in the batch.
-    place: (u64, i32),
+    send_order: (u64, i32),
     ack: Ack,
     call: Callback,
 }
 
-impl std::fmt::Debug for Pending {
+impl std::fmt::Debug for PendingCallback {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pending").field("place", &self.place).finish_non_exhaustive()
+        f.debug_struct("Pending").field("place", &self.send_order).finish_non_exhaustive()
     }
 }
 
 /// Work that became due inside a callback, and is deferred until that callback returns.
-enum Later {
+enum DeferredWork {
     Run(Arc<PartitionQueue>),
     /// The callback of a record that was rejected before it reached a queue.
     Call(Box<dyn FnOnce()>),
 }
 
 thread_local! {
-    static DEPTH: Cell<usize> = const { Cell::new(0) };
-    static LATER: RefCell<VecDeque<Later>> = const { RefCell::new(VecDeque::new()) };
+    static CALLBACK_DEPTH: Cell<usize> = const { Cell::new(0) };
+    static DEFERRED: RefCell<VecDeque<DeferredWork>> = const { RefCell::new(VecDeque::new()) };
     /// Whether this thread is currently running the work in `DEFERRED`.
-    static IS_AT_LATER: Cell<bool> = const { Cell::new(false) };
+    static IS_RUNNING_DEFERRED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Returns whether this thread is inside a producer callback, where waiting for a record could deadlock.
 pub(in crate::producer) fn is_in_callback() -> bool {
-    DEPTH.try_with(|depth| depth.get() > 0).unwrap_or(false)
+    CALLBACK_DEPTH.try_with(|depth| depth.get() > 0).unwrap_or(false)
 }
 
 /// Runs an application callback. A panic is caught and logged under the name `what`.
 pub(super) fn call(what: &str, work: impl FnOnce()) {
-    let change = |by: isize| _ = DEPTH.try_with(|depth| depth.set(depth.get().wrapping_add_signed(by)));
+    let change = |by: isize| _ = CALLBACK_DEPTH.try_with(|depth| depth.set(depth.get().wrapping_add_signed(by)));
     change(1);
     if catch_unwind(AssertUnwindSafe(work)).is_err() {
         tracing::error!("{what} panicked");
     }
     change(-1);
     if !is_in_callback() {
-        run_later();
+        run_deferred();
     }
 }
 
 /// Like [`call`], but if this thread is already inside a callback, defers `work` until that callback returns.
-pub(in crate::producer) fn call_outside(what: &'static str, work: impl FnOnce() + 'static) {
+pub(in crate::producer) fn call_or_defer(what: &'static str, work: impl FnOnce() + 'static) {
     if !is_in_callback() {
         return call(what, work);
     }
-    defer(Later::Call(Box::new(move || call(what, work))));
+    defer(DeferredWork::Call(Box::new(move || call(what, work))));
 }
 
-fn defer(what: Later) {
-    let _ = LATER.try_with(|later| later.borrow_mut().push_back(what));
+fn defer(what: DeferredWork) {
+    let _ = DEFERRED.try_with(|later| later.borrow_mut().push_back(what));
 }
 
 /// Runs this thread's deferred work, unless an outer call is already doing so.
-fn run_later() {
-    if IS_AT_LATER.try_with(|is| is.replace(true)).unwrap_or(true) {
+fn run_deferred() {
+    if IS_RUNNING_DEFERRED.try_with(|is| is.replace(true)).unwrap_or(true) {
         return;
     }
-    while let Ok(Some(next)) = LATER.try_with(|later| later.borrow_mut().pop_front()) {
+    while let Ok(Some(next)) = DEFERRED.try_with(|later| later.borrow_mut().pop_front()) {
         match next {
-            Later::Run(queue) => queue.callbacks.run(&queue),
-            Later::Call(call) => call(),
+            DeferredWork::Run(queue) => queue.callbacks.run(&queue),
+            DeferredWork::Call(call) => call(),
         }
     }
-    let _ = IS_AT_LATER.try_with(|is| is.set(false));
+    let _ = IS_RUNNING_DEFERRED.try_with(|is| is.set(false));
 }
 
 impl Callbacks {
@@ -111,11 +111,11 @@ impl Callbacks {
     }
 
     /// Queues `call` to receive the result of `ack`, at the position that the record's sort key gives.
-    pub(in crate::producer) fn add(&self, place: (u64, i32), ack: Ack, call: Callback) {
-        let mut line = self.line.lock();
+    pub(in crate::producer) fn add(&self, send_order: (u64, i32), ack: Ack, call: Callback) {
+        let mut pending = self.pending.lock();
         self.count.fetch_add(1, Ordering::AcqRel);
-        let at = line.partition_point(|other| other.place <= place);
-        line.insert(at, Pending { place, ack, call });
+        let index = pending.partition_point(|other| other.send_order <= send_order);
+        pending.insert(index, PendingCallback { send_order, ack, call });
     }
 
     /// Runs the callbacks whose records have completed, in order. The caller must hold no lock.
@@ -124,22 +124,22 @@ impl Callbacks {
             return;
         }
         if is_in_callback() {
-            return defer(Later::Run(Arc::clone(queue)));
+            return defer(DeferredWork::Run(Arc::clone(queue)));
         }
-        self.again.store(true, Ordering::SeqCst);
-        while self.again.load(Ordering::SeqCst) {
+        self.recheck.store(true, Ordering::SeqCst);
+        while self.recheck.load(Ordering::SeqCst) {
             let Some(_running) = self.running.try_lock() else { return }; // the holder will check again
-            self.again.store(false, Ordering::SeqCst);
+            self.recheck.store(false, Ordering::SeqCst);
             let waker = Waker::from(Arc::clone(queue));
             while self.run_first(&mut Context::from_waker(&waker)) {}
         }
     }
 
     fn run_first(&self, context: &mut Context<'_>) -> bool {
-        let Some(mut first) = self.line.lock().pop_front() else { return false };
-        match first.ack.poll_patiently(context) {
+        let Some(mut first) = self.pending.lock().pop_front() else { return false };
+        match first.ack.poll_without_flushing(context) {
             Poll::Ready(outcome) => {
-                let Pending { ack, call: callback, .. } = first;
+                let PendingCallback { ack, call: callback, .. } = first;
                 drop(ack);
                 call("a producer callback", || callback(outcome));
                 self.count.fetch_sub(1, Ordering::AcqRel);
@@ -147,9 +147,9 @@ impl Callbacks {
             }
             Poll::Pending => {
                 // Put it back before other callbacks of the same record, so that an interceptor's callback stays first.
-                let mut line = self.line.lock();
-                let at = line.partition_point(|other| other.place < first.place);
-                line.insert(at, first);
+                let mut pending = self.pending.lock();
+                let index = pending.partition_point(|other| other.send_order < first.send_order);
+                pending.insert(index, first);
                 false
             }
         }

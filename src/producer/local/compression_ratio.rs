@@ -37,15 +37,15 @@ impl CompressionRatio {
     }
 
     /// Returns the expected size in bytes, including the header, of a batch with `uncompressed_len` bytes of records.
-    pub(super) fn estimated_size(&self, codec: Compression, header_len: usize, plain_len: usize) -> usize {
+    pub(super) fn estimated_size(&self, codec: Compression, header_len: usize, uncompressed_len: usize) -> usize {
         match codec {
-            Compression::None => header_len + plain_len,
-            codec => header_len + (plain_len as f32 * self.estimate(codec) * SAFETY_FACTOR) as usize,
+            Compression::None => header_len + uncompressed_len,
+            codec => header_len + (uncompressed_len as f32 * self.estimate(codec) * SAFETY_FACTOR) as usize,
         }
     }
 
     /// Updates the estimate with the `observed` ratio of a batch.
-    pub(super) fn note(&self, codec: Compression, observed: f32) {
+    pub(super) fn record(&self, codec: Compression, observed: f32) {
         if codec == Compression::None || !observed.is_finite() {
             return;
         }
@@ -100,7 +100,7 @@ mod tests {
         for (current, observed, expected) in cases {
             let ratio = CompressionRatio::new();
             ratio.set(Compression::Gzip, current);
-            ratio.note(Compression::Gzip, observed);
+            ratio.record(Compression::Gzip, observed);
             assert!((ratio.estimate(Compression::Gzip) - expected).abs() < 1e-6, "{current} {observed}");
         }
     }
@@ -111,8 +111,8 @@ mod tests {
         for codec in Compression::ALL {
             assert!((ratio.estimate(codec) - 1.0).abs() < 1e-6);
         }
-        ratio.note(Compression::Lz4, 0.3);
-        ratio.note(Compression::None, 0.3);
+        ratio.record(Compression::Lz4, 0.3);
+        ratio.record(Compression::None, 0.3);
         let estimates = Compression::ALL.map(|codec| ratio.estimate(codec));
         assert_eq!(estimates.map(|ratio| (ratio * 1000.0).round()), [1000.0, 1000.0, 1000.0, 995.0, 1000.0]);
     }
@@ -134,7 +134,7 @@ mod tests {
             ratio.reset_after_split(Compression::Snappy, observed);
             assert!((ratio.estimate(Compression::Snappy) - expected).abs() < 1e-6);
         }
-        ratio.note(Compression::Snappy, f32::NAN);
+        ratio.record(Compression::Snappy, f32::NAN);
         assert!(ratio.estimate(Compression::Snappy).is_finite());
     }
 }

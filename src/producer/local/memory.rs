@@ -14,37 +14,37 @@ use crate::wait::Waiter;
 
 /// The buffer pool for a producer's batches.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct BufferPool {
     limit: usize,
-    state: Mutex<MemoryState>,
+    state: Mutex<PoolState>,
     /// Number of waiting senders. Changed under `state`. A stale value only causes a batch to be written early, or a
     /// little later.
     waiting: AtomicUsize,
 }
 
 #[derive(Debug)]
-struct MemoryState {
+struct PoolState {
     /// Bytes that are not reserved by any batch.
     available: usize,
     /// Unused builders, kept for reuse. Their capacity counts as part of `available`.
     spare: Vec<BatchBuilder>,
     /// Total capacity of the builders in `spare`.
     spare_bytes: usize,
-    queue: VecDeque<Arc<Request>>,
+    queue: VecDeque<Arc<MemoryRequest>>,
     /// Unused compression buffers. There are as many as were ever in use concurrently.
-    packed: Vec<Vec<u8>>,
+    compression_buffers: Vec<Vec<u8>>,
 }
 
 /// A sender's entry in the queue for memory. Dropping it leaves the queue, and releases memory that was granted but not
 /// taken.
 #[derive(Debug)]
 pub(crate) struct MemoryWait<'a> {
-    memory: &'a Memory,
-    request: Arc<Request>,
+    memory: &'a BufferPool,
+    request: Arc<MemoryRequest>,
 }
 
 #[derive(Debug)]
-struct Request {
+struct MemoryRequest {
     bytes: usize,
     /// Set under the pool's lock when the bytes have been reserved for this request. Cleared when the waiter takes
     /// them.
@@ -54,17 +54,18 @@ struct Request {
 
 /// The memory reserved for one batch, with the builder to fill.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub(crate) struct Reservation {
     pub(crate) builder: BatchBuilder,
     /// The number of bytes reserved.
     pub(crate) bytes: usize,
 }
 
-impl Memory {
+impl BufferPool {
     pub(crate) fn new(limit: usize) -> Self {
-        let (queue, spare, packed) = (VecDeque::new(), Vec::new(), Vec::new());
-        let state = MemoryState { available: limit, spare, spare_bytes: 0, queue, packed };
-        Memory { limit, state: Mutex::new(state), waiting: AtomicUsize::new(0) }
+        let (queue, spare, take_compression_buffer) = (VecDeque::new(), Vec::new(), Vec::new());
+        let state =
+            PoolState { available: limit, spare, spare_bytes: 0, queue, compression_buffers: take_compression_buffer };
+        BufferPool { limit, state: Mutex::new(state), waiting: AtomicUsize::new(0) }
     }
 
     /// Returns the size of the pool in bytes.
@@ -84,24 +85,24 @@ impl Memory {
     }
 
     /// Returns whether any sender is waiting for memory, in which case batches should be written without lingering.
-    pub(super) fn is_short(&self) -> bool {
+    pub(super) fn has_waiters(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
     /// Reserves `bytes` if they are available and no other sender is waiting.
-    pub(super) fn try_take(&self, bytes: usize) -> Option<Share> {
+    pub(super) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
         let mut state = self.state.lock();
         if !state.queue.is_empty() || !state.take(bytes) {
             return None;
         }
         let builder = state.builder(bytes);
         drop(state);
-        Some(Share::new(builder, bytes))
+        Some(Reservation::new(builder, bytes))
     }
 
-    /// Queues a request for `bytes`, which must not exceed the [limit](Memory::limit).
-    pub(crate) fn wait(&self, bytes: usize) -> MemoryWait<'_> {
-        let request = Arc::new(Request { bytes, granted: AtomicBool::new(false), waiter: Arc::default() });
+    /// Queues a request for `bytes`, which must not exceed the [limit](BufferPool::limit).
+    pub(crate) fn enqueue(&self, bytes: usize) -> MemoryWait<'_> {
+        let request = Arc::new(MemoryRequest { bytes, granted: AtomicBool::new(false), waiter: Arc::default() });
         let mut state = self.state.lock();
         state.queue.push_back(Arc::clone(&request));
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -112,24 +113,24 @@ impl Memory {
     }
 
     /// Releases a batch's memory, and wakes the senders that it is granted to. The caller must hold no lock.
-    pub(super) fn give_back(&self, share: Share) {
-        self.give_back_quietly(share).wake();
+    pub(super) fn release(&self, reservation: Reservation) {
+        self.release_without_waking(reservation).wake();
     }
 
-    /// Like [`give_back`](Memory::give_back), but returns the senders to wake. For callers that hold a lock, because
+    /// Like [`release`](BufferPool::release), but returns the senders to wake. For callers that hold a lock, because
     /// woken tasks may run inline.
-    pub(super) fn give_back_quietly(&self, share: Share) -> Granted {
-        let Share { mut builder, bytes } = share;
+    pub(super) fn release_without_waking(&self, reservation: Reservation) -> GrantedRequests {
+        let Reservation { mut builder, bytes } = reservation;
         builder.clear();
         let mut state = self.state.lock();
         state.available += bytes;
         let granted = self.grant(&mut state);
-        let room = state.available.saturating_sub(state.spare_bytes);
-        if builder.capacity() <= room {
+        let unused = state.available.saturating_sub(state.spare_bytes);
+        if builder.capacity() <= unused {
             state.spare_bytes += builder.capacity();
             state.spare.push(builder);
         }
-        Granted(granted)
+        GrantedRequests(granted)
     }
 
     /// Wakes all waiting senders, so that they check whether the producer was closed.
@@ -139,7 +140,7 @@ impl Memory {
     }
 
     /// Releases `bytes` that were granted to a request but never taken.
-    fn give_back_bytes(&self, bytes: usize) {
+    fn release_bytes(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.available += bytes;
         let granted = self.grant(&mut state);
@@ -148,7 +149,7 @@ impl Memory {
     }
 
     /// Grants memory to waiting requests in FIFO order. The caller must wake the returned requests after unlocking.
-    fn grant(&self, state: &mut MemoryState) -> Vec<Arc<Request>> {
+    fn grant(&self, state: &mut PoolState) -> Vec<Arc<MemoryRequest>> {
         let mut granted = Vec::new();
         while let Some(next) = state.queue.front() {
             let bytes = next.bytes;
@@ -165,13 +166,13 @@ impl Memory {
     }
 
     /// Takes a buffer for compressed output from the pool.
-    pub(crate) fn packed(&self) -> Vec<u8> {
-        self.state.lock().packed.pop().unwrap_or_default()
+    pub(crate) fn take_compression_buffer(&self) -> Vec<u8> {
+        self.state.lock().compression_buffers.pop().unwrap_or_default()
     }
 
     /// Returns a compression buffer to the pool.
-    pub(super) fn give_back_packed(&self, packed: Vec<u8>) {
-        self.state.lock().packed.push(packed);
+    pub(super) fn return_compression_buffer(&self, buffer: Vec<u8>) {
+        self.state.lock().compression_buffers.push(buffer);
     }
 
     /// Returns the error for a sender that could not reserve `bytes`.
@@ -181,7 +182,7 @@ impl Memory {
     }
 }
 
-impl MemoryState {
+impl PoolState {
     fn take(&mut self, bytes: usize) -> bool {
         let Some(left) = self.available.checked_sub(bytes) else { return false };
         self.available = left;
@@ -193,7 +194,7 @@ impl MemoryState {
     /// `available`.
     fn builder(&mut self, bytes: usize) -> BatchBuilder {
         let is_fit = |builder: &BatchBuilder| builder.capacity() <= BatchBuilder::reserved(bytes);
-        let builder = self.spare.iter().rposition(is_fit).map(|at| self.spare.remove(at));
+        let builder = self.spare.iter().rposition(is_fit).map(|index| self.spare.remove(index));
         self.spare_bytes -= builder.as_ref().map_or(0, BatchBuilder::capacity);
         while self.available < self.spare_bytes {
             self.spare_bytes -= self.spare.pop().map_or(self.spare_bytes, |builder| builder.capacity());
@@ -202,19 +203,19 @@ impl MemoryState {
     }
 }
 
-impl Share {
+impl Reservation {
     fn new(mut builder: BatchBuilder, bytes: usize) -> Self {
         builder.reserve(bytes);
-        Share { builder, bytes }
+        Reservation { builder, bytes }
     }
 }
 
 /// Requests that were granted memory and still have to be woken.
 #[derive(Debug)]
 #[must_use = "the waiting senders must be woken"]
-pub(crate) struct Granted(Vec<Arc<Request>>);
+pub(crate) struct GrantedRequests(Vec<Arc<MemoryRequest>>);
 
-impl Granted {
+impl GrantedRequests {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -225,9 +226,9 @@ impl Granted {
     }
 }
 
-fn wake(granted: Vec<Arc<Request>>) {
+fn wake(granted: Vec<Arc<MemoryRequest>>) {
     for request in granted {
-        request.waiter.wake_among_others();
+        request.waiter.wake_catching_panic();
     }
 }
 
@@ -238,7 +239,7 @@ impl MemoryWait<'_> {
     }
 
     /// Takes the reservation, if the request has been granted.
-    pub(crate) fn take(&self) -> Option<Share> {
+    pub(crate) fn take(&self) -> Option<Reservation> {
         let granted = &self.request.granted;
         // Load before swapping, so that the flag is written only once it is set. Otherwise loom assumes that the swap
         // may hide the store that sets it.
@@ -246,18 +247,18 @@ impl MemoryWait<'_> {
             return None;
         }
         let builder = self.memory.state.lock().builder(self.request.bytes);
-        Some(Share::new(builder, self.request.bytes))
+        Some(Reservation::new(builder, self.request.bytes))
     }
 
-    /// Blocks until the request is granted, `deadline` passes, or the thread is [woken](Memory::wake_all) while
+    /// Blocks until the request is granted, `deadline` passes, or the thread is [woken](BufferPool::wake_all) while
     /// `is_cancelled` returns true.
-    pub(super) fn block(&self, deadline: Option<Instant>, is_over: impl Fn() -> bool) -> Option<Share> {
+    pub(super) fn block(&self, deadline: Option<Instant>, is_cancelled: impl Fn() -> bool) -> Option<Reservation> {
         loop {
-            if is_over() {
+            if is_cancelled() {
                 return None;
             }
-            if let Some(share) = self.take() {
-                return Some(share);
+            if let Some(reservation) = self.take() {
+                return Some(reservation);
             }
             if !self.request.waiter.wait_until(deadline) {
                 return self.take();
@@ -280,7 +281,7 @@ impl Drop for MemoryWait<'_> {
         drop(state);
         wake(granted);
         if self.request.granted.swap(false, Ordering::AcqRel) {
-            self.memory.give_back_bytes(self.request.bytes);
+            self.memory.release_bytes(self.request.bytes);
         }
     }
 }

@@ -5,33 +5,33 @@
 
 use std::collections::HashMap;
 
-use super::producer_core::Shared;
+use super::producer_core::ProducerCore;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Mutex;
 
 /// The missing topics and partitions that have been reported. Each entry caches the hint about similar topic names
 /// (empty for a partition), and the version of the topic list from which it was computed.
 #[derive(Debug, Default)]
-pub(super) struct MissingTopics(Mutex<HashMap<Missing, (u64, String)>>);
+pub(super) struct MissingTopics(Mutex<HashMap<MissingTopicKey, (u64, String)>>);
 
-type Missing = (String, Option<i32>);
+type MissingTopicKey = (String, Option<i32>);
 
 /// Maximum number of entries. The map is cleared when it is full.
 const NAMES_MAX: usize = 1000;
 
-impl Shared {
+impl ProducerCore {
     /// Logs a warning, once, that records are waiting for the topic or partition named in the error `missing`.
     #[cold]
-    pub(in crate::producer) fn tell_missing(&self, missing: &Error) {
+    pub(in crate::producer) fn warn_missing_topic(&self, missing: &Error) {
         let ErrorKind::UnknownTopicOrPartition { topic, partition } = missing.kind() else { return };
         if self.missing.0.lock().contains_key(&(topic.clone(), *partition)) {
             return;
         }
-        let (near, within) = (self.near(missing), self.config.get_max_block());
+        let (similar_names_hint, within) = (self.similar_names_hint(missing), self.config.get_max_block());
         match partition {
             None => tracing::warn!(
                 topic,
-                "topic {topic} does not exist{near}: its records wait up to {within:?} (max.block.ms) for it to \
+                "topic {topic} does not exist{similar_names_hint}: its records wait up to {within:?} (max.block.ms) for it to \
                  be created"
             ),
             Some(_) => tracing::warn!("{missing}; its records wait up to {within:?} (max.block.ms) for it to be added"),
@@ -40,19 +40,20 @@ impl Shared {
 
     /// Returns a message suffix that lists topics with names similar to the one in the error `missing`. It is empty if
     /// only a partition is missing. The result is cached until the topic list changes.
-    pub(super) fn near(&self, missing: &Error) -> String {
+    pub(super) fn similar_names_hint(&self, missing: &Error) -> String {
         let ErrorKind::UnknownTopicOrPartition { topic, partition } = missing.kind() else { return String::new() };
         let (version, key) = (self.engine.topics.version(), (topic.clone(), *partition));
-        if let Some((_, near)) = self.missing.0.lock().get(&key).filter(|(then, _)| *then == version) {
-            return near.clone();
+        if let Some((_, similar_names_hint)) = self.missing.0.lock().get(&key).filter(|(then, _)| *then == version) {
+            return similar_names_hint.clone();
         }
-        let near = if partition.is_none() { self.engine.topics.near(topic) } else { String::new() };
+        let similar_names_hint =
+            if partition.is_none() { self.engine.topics.suggest_similar(topic) } else { String::new() };
         let mut known = self.missing.0.lock();
         if known.len() == NAMES_MAX {
             known.clear();
         }
-        known.insert(key, (version, near.clone()));
-        near
+        known.insert(key, (version, similar_names_hint.clone()));
+        similar_names_hint
     }
 }
 
@@ -62,7 +63,7 @@ mod tests {
 
     use crate::broker::Broker;
     use crate::client::ProducerRecord;
-    use crate::config::logged;
+    use crate::config::capture_log;
     use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::error::Result;
 
@@ -85,11 +86,11 @@ mod tests {
             broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
         }
         let expected = "WARN topic Ordres does not exist (similar topics: orders): its records wait up to 1ms";
-        let lines = logged(|| send(&broker, "Ordres", 3));
+        let lines = capture_log(|| send(&broker, "Ordres", 3));
         assert!(lines.len() == 1 && lines[0].starts_with(expected), "{lines:?}");
-        let lines = logged(|| send(&broker, "something-else", 0));
+        let lines = capture_log(|| send(&broker, "something-else", 0));
         assert!(lines.len() == 1 && lines[0].starts_with("WARN topic something-else does not exist: "), "{lines:?}");
-        assert_eq!(logged(|| broker.producer(ProducerConfig::new()).map(drop)), Vec::<String>::new());
+        assert_eq!(capture_log(|| broker.producer(ProducerConfig::new()).map(drop)), Vec::<String>::new());
 
         let expected =
             "topic orders has no partition 7: the topic's partition count is 1, and partitions are numbered from 0";
@@ -104,13 +105,13 @@ mod tests {
             );
             Ok(())
         };
-        let lines = logged(send_beyond);
+        let lines = capture_log(send_beyond);
         assert_eq!(lines, [format!("WARN {expected}; its records wait up to 1ms (max.block.ms) for it to be added")]);
         let ask = || {
             let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_millis(1)))?;
             producer.partitions_for("bill").map(drop).or(Ok(()))
         };
-        assert!(logged(ask)[0].starts_with("WARN topic bill does not exist (similar topics: bills)"));
+        assert!(capture_log(ask)[0].starts_with("WARN topic bill does not exist (similar topics: bills)"));
 
         let subscribe = |topics: &[&str]| {
             let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g"))?;
@@ -118,6 +119,6 @@ mod tests {
             consumer.subscribe(topics)
         };
         let expected = "WARN subscribed to topic bill, which does not exist (similar topics: bills)";
-        assert_eq!(logged(|| subscribe(&["orders", "bill"])), [expected]);
+        assert_eq!(capture_log(|| subscribe(&["orders", "bill"])), [expected]);
     }
 }

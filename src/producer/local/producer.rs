@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::callbacks::is_in_callback;
-use super::producer_core::Shared;
+use super::producer_core::ProducerCore;
 use crate::broker::Engine;
 use crate::client::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
@@ -18,82 +18,82 @@ use crate::producer::stats::ProducerStats;
 use crate::serialization::Schemas;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
-use crate::wait::Task;
+use crate::wait::TimerTask;
 
 /// A producer that sends to a broker in this process.
 #[derive(Debug)]
 pub(in crate::producer) struct LocalProducer {
-    shared: Arc<Shared>,
+    core: Arc<ProducerCore>,
 }
 
 impl LocalProducer {
     /// Creates a producer and registers it with the broker's timers. `config` must already be validated.
     pub(in crate::producer) fn new(engine: &Arc<Engine>, config: ProducerConfig) -> Self {
-        let shared = Shared::new(Arc::clone(engine), config);
-        let task: Arc<dyn Task> = Arc::clone(&shared) as Arc<dyn Task>;
-        engine.lingering.add(Arc::downgrade(&task));
-        let task: Arc<dyn Task> = Arc::clone(&shared.expiry) as Arc<dyn Task>;
+        let core = ProducerCore::new(Arc::clone(engine), config);
+        let task: Arc<dyn TimerTask> = Arc::clone(&core) as Arc<dyn TimerTask>;
+        engine.linger_timer.add(Arc::downgrade(&task));
+        let task: Arc<dyn TimerTask> = Arc::clone(&core.expiry) as Arc<dyn TimerTask>;
         engine.timer.add(Arc::downgrade(&task));
-        LocalProducer { shared }
+        LocalProducer { core }
     }
 
     pub(in crate::producer) fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
-        let shared = &*self.shared;
-        if !shared.interceptors.is_empty() {
+        let core = &*self.core;
+        if !core.interceptors.is_empty() {
             return self.send_intercepted(&record);
         }
-        shared.send(&record)
+        core.send(&record)
     }
 
     #[cold]
     fn send_intercepted(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
-        let shared = &*self.shared;
-        shared.check_open()?;
-        let owned = shared.interceptors.on_send(record);
-        let sent = shared.send(&owned.as_record());
-        shared.intercept(owned, sent)
+        let core = &*self.core;
+        core.check_open()?;
+        let owned = core.interceptors.on_send(record);
+        let sent = core.send(&owned.as_record());
+        core.intercept(owned, sent)
     }
 
     pub(in crate::producer) fn try_send<'a>(
         &self,
         record: ProducerRecord<'a>,
     ) -> std::result::Result<Ack, TrySendError<'a>> {
-        let shared = &*self.shared;
-        let taken = match shared.check_open() {
+        let core = &*self.core;
+        let result = match core.check_open() {
             Err(error) => Err(error),
-            Ok(()) if shared.interceptors.is_empty() => shared.try_send(&record),
+            Ok(()) if core.interceptors.is_empty() => core.try_send(&record),
             Ok(()) => {
-                let owned = shared.interceptors.on_send(&record);
-                let taken = shared.try_send(&owned.as_record());
-                shared.intercept(owned, taken)
+                let owned = core.interceptors.on_send(&record);
+                let result = core.try_send(&owned.as_record());
+                core.intercept(owned, result)
             }
         };
-        taken.map_err(|error| TrySendError { record, error })
+        result.map_err(|error| TrySendError { record, error })
     }
 
     pub(in crate::producer) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
-        SendFuture::new(&self.shared, record)
+        SendFuture::new(&self.core, record)
     }
 
     pub(in crate::producer) fn send_all<'a>(
         &self,
         records: impl IntoIterator<Item = ProducerRecord<'a>>,
     ) -> Result<SentAll> {
-        let sent_in = self.shared.check_send()?;
+        let sent_in = self.core.check_send()?;
         let mut sent = SentAll::new();
-        let refused = |error| {
-            let _ = self.shared.note_refusal(sent_in, &error); // not returned, because earlier records were sent
-            Ack::refused(error)
+        let rejected = |error| {
+            let _ = self.core.on_record_rejected(sent_in, &error); // not returned, because earlier records were sent
+            Ack::rejected(error)
         };
-        if !self.shared.interceptors.is_empty() {
+        if !self.core.interceptors.is_empty() {
             let send = |record: ProducerRecord<'_>| {
-                self.shared.check_open()?;
-                let owned = self.shared.interceptors.on_send(&record);
-                let (ack, _) = self.shared.send_run(&owned.as_record(), &[], sent_in, &mut HashSet::new());
-                self.shared.intercept(owned, ack)
+                self.core.check_open()?;
+                let owned = self.core.interceptors.on_send(&record);
+                let (ack, _) = self.core.send_with_following(&owned.as_record(), &[], sent_in, &mut HashSet::new());
+                self.core.intercept(owned, ack)
             };
             for record in records {
-                sent.push(send(record).unwrap_or_else(refused), &[]);
+                sent.push(send(record).unwrap_or_else(rejected), &[]);
             }
             return Ok(sent);
         }
@@ -101,51 +101,51 @@ impl LocalProducer {
         let records: Vec<_> = records.into_iter().collect();
         let (mut rest, mut missing) = (&*records, HashSet::new());
         while let Some((first, following)) = rest.split_first() {
-            let (ack, followers) = self.shared.send_run(first, following, sent_in, &mut missing);
-            let (run, behind) = rest.split_at(1 + followers);
-            sent.push(ack.unwrap_or_else(refused), run.get(1..).unwrap_or_default());
-            rest = behind;
+            let (ack, followers) = self.core.send_with_following(first, following, sent_in, &mut missing);
+            let (run, remaining) = rest.split_at(1 + followers);
+            sent.push(ack.unwrap_or_else(rejected), run.get(1..).unwrap_or_default());
+            rest = remaining;
         }
         Ok(sent)
     }
 
     pub(in crate::producer) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
-        let shared = &*self.shared;
-        let deadline = shared.deadline();
+        let core = &*self.core;
+        let deadline = core.deadline();
         loop {
-            shared.check_open()?;
-            let version = shared.engine.topics.version();
-            match shared.engine.topics.get(topic) {
+            core.check_open()?;
+            let version = core.engine.topics.version();
+            match core.engine.topics.get(topic) {
                 Ok(topic) => return Ok(topic.partitions().iter().map(|partition| partition.name().clone()).collect()),
                 Err(error) => {
-                    let missing = shared.is_awaited(error)?;
-                    shared.tell_missing(&missing);
-                    shared.wait_for_topics(version, missing, deadline)?;
+                    let missing = core.check_awaitable(error)?;
+                    core.warn_missing_topic(&missing);
+                    core.wait_for_topics(version, missing, deadline)?;
                 }
             }
         }
     }
 
     /// Returns the state that the producer shares with its queues and futures.
-    pub(in crate::producer) fn shared(&self) -> &Shared {
-        &self.shared
+    pub(in crate::producer) fn core(&self) -> &ProducerCore {
+        &self.core
     }
 
     pub(in crate::producer) fn schemas(&self) -> Arc<dyn Schemas> {
-        Arc::clone(&self.shared.engine) as Arc<dyn Schemas>
+        Arc::clone(&self.core.engine) as Arc<dyn Schemas>
     }
 
     pub(in crate::producer) fn stats(&self) -> ProducerStats {
-        let shared = &*self.shared;
-        shared.stats.read(shared.engine.clock.instant(), shared.memory.available(), shared.memory.limit())
+        let core = &*self.core;
+        core.stats.snapshot(core.engine.clock.instant(), core.memory.available(), core.memory.limit())
     }
 
     pub(in crate::producer) fn flush(&self) -> Result<()> {
-        self.shared.engine.check_process()?;
+        self.core.engine.check_process()?;
         if is_in_callback() {
             return Err(Error::illegal_state("cannot flush inside a producer callback, because that would deadlock"));
         }
-        self.shared.flush(&self.shared.queues.all(), None).map(drop)
+        self.core.flush(&self.core.queues.all(), None).map(drop)
     }
 
     pub(in crate::producer) fn close(&self) -> Result<()> {
@@ -157,19 +157,19 @@ impl LocalProducer {
     }
 
     fn close_until(&self, timeout: Option<Duration>) -> Result<()> {
-        let shared = &*self.shared;
-        shared.engine.check_process()?;
-        if !shared.close() {
+        let core = &*self.core;
+        core.engine.check_process()?;
+        if !core.close() {
             return Ok(());
         }
-        shared.engine.topics.waiters().wake_all(); // senders that wait for a missing topic
-        shared.memory.wake_all();
+        core.engine.topics.waiters().wake_all(); // senders that wait for a missing topic
+        core.memory.wake_all();
         let timeout = if is_in_callback() { Some(Duration::ZERO) } else { timeout };
-        let deadline = timeout.and_then(|timeout| shared.engine.clock.instant().checked_add(timeout));
+        let deadline = timeout.and_then(|timeout| core.engine.clock.instant().checked_add(timeout));
         // The queues stay registered during the flush, so that the timer and a concurrent broker shutdown still find
         // them.
-        let flushed = if is_in_callback() { Ok(true) } else { shared.flush(&shared.queues.all(), deadline) };
-        shared.retire_all();
+        let flushed = if is_in_callback() { Ok(true) } else { core.flush(&core.queues.all(), deadline) };
+        core.retire_all();
         match flushed {
             Ok(true) => Ok(()),
             Ok(false) => {
@@ -184,25 +184,25 @@ impl LocalProducer {
 
 impl Drop for LocalProducer {
     fn drop(&mut self) {
-        let shared = &*self.shared;
-        if shared.engine.check_process().is_err() || !shared.close() {
+        let core = &*self.core;
+        if core.engine.check_process().is_err() || !core.close() {
             return;
         }
-        shared.engine.topics.waiters().wake_all();
-        let max = if is_in_callback() { Duration::ZERO } else { DROP_MAX };
-        let queues = shared.queues.all();
+        core.engine.topics.waiters().wake_all();
+        let max = if is_in_callback() { Duration::ZERO } else { DROP_TIMEOUT };
+        let queues = core.queues.all();
         for queue in &queues {
-            queue.write_out(shared);
+            queue.drain(core);
         }
         let deadline = SystemClock.instant().checked_add(max); // real time, even if the broker's clock is simulated
-        let left = queues.iter().filter(|queue| !queue.wait_for_writer(shared, deadline)).count();
+        let left = queues.iter().filter(|queue| !queue.drain_and_wait(core, deadline)).count();
         if left > 0 {
-            let name = shared.name();
+            let name = core.name();
             tracing::warn!("{name} was dropped with records for {left} partitions that could not be written yet");
         }
-        shared.retire_all();
+        core.retire_all();
     }
 }
 
 /// How long dropping a producer waits for other threads that are writing its batches.
-const DROP_MAX: Duration = Duration::from_millis(500);
+const DROP_TIMEOUT: Duration = Duration::from_millis(500);

@@ -4,67 +4,67 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use super::accumulator::PartitionQueue;
-use super::memory::Memory;
+use super::memory::BufferPool;
 use super::missing_topics::MissingTopics;
-use super::topic_queues::TopicQueues;
-use super::transaction_manager::{SentIn, Transactional};
+use super::topic_queues::QueuesByTopic;
+use super::transaction_manager::{TransactionManager, TxnNumber};
 use crate::broker::Engine;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::interceptors::Interceptors;
-use crate::producer::stats::Counters;
+use crate::producer::stats::ProducerCounters;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, Weak};
-use crate::wait::{Agenda, Task};
+use crate::wait::{DueQueue, TimerTask};
 
 /// The state of a local producer, shared with its partition queues, futures and timer tasks.
 #[derive(Debug)]
-pub(in crate::producer) struct Shared {
-    this: Weak<Shared>,
+pub(in crate::producer) struct ProducerCore {
+    this: Weak<ProducerCore>,
     /// An id that is unique among the producers of this process.
     pub(in crate::producer) number: u64,
     pub(in crate::producer) engine: Arc<Engine>,
     pub(in crate::producer) config: ProducerConfig,
-    pub(in crate::producer) memory: Memory,
-    pub(in crate::producer) stats: Counters,
-    pub(super) dues: Dues,
-    pub(super) expiry: Arc<Expiry>,
-    pub(in crate::producer) queues: TopicQueues,
+    pub(in crate::producer) memory: BufferPool,
+    pub(in crate::producer) stats: ProducerCounters,
+    pub(super) linger_schedule: LingerSchedule,
+    pub(super) expiry: Arc<DeliveryTimeoutTask>,
+    pub(in crate::producer) queues: QueuesByTopic,
     pub(in crate::producer) interceptors: Interceptors,
     pub(super) missing: MissingTopics,
     producer_id: OnceLock<i64>,
-    pub(in crate::producer) transactional: Option<Transactional>,
+    pub(in crate::producer) transactional: Option<TransactionManager>,
     /// Whether the producer is closed or transactional, so that the common case needs only one load per record. Set
     /// after `closed`.
-    may_refuse: AtomicBool,
+    needs_send_check: AtomicBool,
     /// Set by `close`. A concurrent `send` that does not see it yet counts as having come first.
     closed: AtomicBool,
 }
 
-static NUMBERS: AtomicU64 = AtomicU64::new(1);
+static NEXT_PRODUCER_NUMBER: AtomicU64 = AtomicU64::new(1);
 
-impl Shared {
+impl ProducerCore {
     pub(in crate::producer) fn new(engine: Arc<Engine>, config: ProducerConfig) -> Arc<Self> {
         let limit = usize::try_from(config.get_buffer_memory()).unwrap_or(usize::MAX);
-        Arc::new_cyclic(|this| Shared {
+        Arc::new_cyclic(|this| ProducerCore {
             this: Weak::clone(this),
-            number: NUMBERS.fetch_add(1, Ordering::Relaxed),
-            memory: Memory::new(limit),
-            stats: Counters::new(engine.clock.instant()),
-            dues: Dues::default(),
-            expiry: Arc::new(Expiry { shared: Weak::clone(this), is_awaited: AtomicBool::new(false) }),
-            queues: TopicQueues::default(),
+            number: NEXT_PRODUCER_NUMBER.fetch_add(1, Ordering::Relaxed),
+            memory: BufferPool::new(limit),
+            stats: ProducerCounters::new(engine.clock.instant()),
+            linger_schedule: LingerSchedule::default(),
+            expiry: Arc::new(DeliveryTimeoutTask { core: Weak::clone(this), is_scheduled: AtomicBool::new(false) }),
+            queues: QueuesByTopic::default(),
             interceptors: Interceptors::new(&config),
             missing: MissingTopics::default(),
             producer_id: OnceLock::new(),
-            transactional: config.get_transactional_id().map(Transactional::new),
-            may_refuse: AtomicBool::new(config.get_transactional_id().is_some()),
+            transactional: config.get_transactional_id().map(TransactionManager::new),
+            needs_send_check: AtomicBool::new(config.get_transactional_id().is_some()),
             closed: AtomicBool::new(false),
             engine,
             config,
         })
     }
 
-    pub(super) fn this(&self) -> Weak<Shared> {
+    pub(super) fn this(&self) -> Weak<ProducerCore> {
         Weak::clone(&self.this)
     }
 
@@ -81,38 +81,38 @@ impl Shared {
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
 
-    /// Like [`check_open`](Shared::check_open), but a transactional producer also needs an open transaction, which is
+    /// Like [`check_open`](ProducerCore::check_open), but a transactional producer also needs an open transaction, which is
     /// returned.
     #[inline]
-    pub(super) fn check_send(&self) -> Result<SentIn> {
+    pub(super) fn check_send(&self) -> Result<TxnNumber> {
         self.engine.check_open()?;
-        if self.may_refuse.load(Ordering::Acquire) { self.check_send_closely() } else { Ok(None) }
+        if self.needs_send_check.load(Ordering::Acquire) { self.check_send_slow() } else { Ok(None) }
     }
 
     #[cold]
-    fn check_send_closely(&self) -> Result<SentIn> {
+    fn check_send_slow(&self) -> Result<TxnNumber> {
         self.check_open()?;
-        self.transactional.as_ref().map_or(Ok(None), Transactional::check_send)
+        self.transactional.as_ref().map_or(Ok(None), TransactionManager::check_send)
     }
 
     /// Returns whether the transaction in which a send started has stopped accepting records.
     #[inline]
-    pub(in crate::producer) fn is_over(&self, sent_in: SentIn) -> bool {
-        sent_in.is_some() && self.transactional.as_ref().is_some_and(|transactional| transactional.is_over(sent_in))
+    pub(in crate::producer) fn has_transaction_ended(&self, txn: TxnNumber) -> bool {
+        txn.is_some() && self.transactional.as_ref().is_some_and(|transactional| transactional.has_ended(txn))
     }
 
     /// Fails the transaction of a record that was rejected before it reached a batch. See
-    /// [`Transactional::note_refusal`].
+    /// [`TransactionManager::on_record_rejected`].
     #[cold]
-    pub(super) fn note_refusal(&self, sent_in: SentIn, error: &Error) -> Result<()> {
-        self.transactional.as_ref().map_or(Ok(()), |transactional| transactional.note_refusal(sent_in, error))
+    pub(super) fn on_record_rejected(&self, txn: TxnNumber, error: &Error) -> Result<()> {
+        self.transactional.as_ref().map_or(Ok(()), |transactional| transactional.on_record_rejected(txn, error))
     }
 
     /// Fails the current transaction, if there is one, because one of its records failed.
     #[cold]
-    pub(super) fn note_failure(&self, error: &Error) {
+    pub(super) fn on_record_failed(&self, error: &Error) {
         if let Some(transactional) = &self.transactional {
-            transactional.note_failure(error);
+            transactional.record_failure(error);
         }
     }
 
@@ -126,18 +126,18 @@ impl Shared {
     /// Stops accepting records. Returns whether the producer was open.
     pub(in crate::producer) fn close(&self) -> bool {
         let was_open = !self.closed.swap(true, Ordering::AcqRel);
-        self.may_refuse.store(true, Ordering::Release);
+        self.needs_send_check.store(true, Ordering::Release);
         was_open
     }
 
     /// Returns the interval between checks for batches that have exceeded `delivery.timeout.ms`.
-    pub(super) fn look_interval(&self) -> Duration {
-        (self.config.get_delivery_timeout() / 8).clamp(Duration::from_millis(10), LOOK_INTERVAL)
+    pub(super) fn expiry_check_interval(&self) -> Duration {
+        (self.config.get_delivery_timeout() / 8).clamp(Duration::from_millis(10), EXPIRY_CHECK_INTERVAL_MAX)
     }
 
     /// Returns whether the broker is closing. Remaining batches must then be written or failed immediately, because the
     /// timers will stop.
-    pub(super) fn is_ending(&self) -> bool {
+    pub(super) fn is_broker_closing(&self) -> bool {
         self.engine.check_open().is_err()
     }
 
@@ -157,7 +157,7 @@ impl Shared {
 
     /// Returns the timeout error for a batch whose writes failed with `cause` until `delivery.timeout.ms` expired.
     #[cold]
-    pub(super) fn never_written(&self, cause: &Error) -> Error {
+    pub(super) fn delivery_timeout_error(&self, cause: &Error) -> Error {
         let what = format!("the batch could not be written within {:?}", self.config.get_delivery_timeout());
         Error::new(ErrorKind::Timeout { what }).caused_by(cause.clone())
     }
@@ -165,39 +165,40 @@ impl Shared {
     /// Returns when to retry a batch that was opened at `opened`, has been retried `attempts` times and has now failed
     /// with `error`. Returns `None` if it must not be retried, and a timeout error if `delivery.timeout.ms` has
     /// expired.
-    pub(super) fn try_again_at(
+    pub(super) fn next_retry_at(
         &self,
         error: &Error,
         attempts: u32,
         opened: Instant,
         now: Instant,
     ) -> Option<Result<Instant>> {
-        let is_passing = error.is_retriable() && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::Io { .. });
-        if !is_passing || self.config.get_retries() <= attempts || self.is_ending() {
+        let is_transient =
+            error.is_retriable() && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::Io { .. });
+        if !is_transient || self.config.get_retries() <= attempts || self.is_broker_closing() {
             return None;
         }
-        let over = opened + self.config.get_delivery_timeout();
-        if over <= now {
-            return Some(Err(self.never_written(error)));
+        let expires_at = opened + self.config.get_delivery_timeout();
+        if expires_at <= now {
+            return Some(Err(self.delivery_timeout_error(error)));
         }
         let (first, longest) = self.config.get_retry_backoff();
         let backoff = first.saturating_mul(1 << attempts.min(20)).min(longest.max(first));
-        Some(Ok((now + backoff.mul_f64(jitter())).min(over)))
+        Some(Ok((now + backoff.mul_f64(jitter())).min(expires_at)))
     }
 }
 
 /// Returns a random factor from 0.8 to 1.2, as in Kafka's `ExponentialBackoff`.
 fn jitter() -> f64 {
-    let drawn = RandomState::new().hash_one(0) % 1000;
-    0.8 + drawn as f64 * 0.0004
+    let random = RandomState::new().hash_one(0) % 1000;
+    0.8 + random as f64 * 0.0004
 }
 
-impl Task for Shared {
+impl TimerTask for ProducerCore {
     /// Writes the batches whose linger time has expired, or all batches if the broker is closing. Fails the batches of
     /// deleted topics.
     fn run(&self, now: Instant) -> Option<Instant> {
         self.queues.drop_deleted(self);
-        if self.is_ending() {
+        if self.is_broker_closing() {
             self.memory.wake_all(); // blocked senders must see that the broker is closing
             for queue in self.queues.all() {
                 queue.run_due(self, now);
@@ -206,60 +207,60 @@ impl Task for Shared {
             self.abandon_transaction();
             return None;
         }
-        while let Some(queue) = self.dues.take(now) {
+        while let Some(queue) = self.linger_schedule.take(now) {
             queue.run_due(self, now);
         }
-        self.dues.next()
+        self.linger_schedule.next()
     }
 }
 
 /// The timer task that fails batches after `delivery.timeout.ms`. It is separate from the linger task, so that it runs
 /// even while every writing thread is blocked on the disk.
 #[derive(Debug)]
-pub(in crate::producer) struct Expiry {
-    shared: Weak<Shared>,
+pub(in crate::producer) struct DeliveryTimeoutTask {
+    core: Weak<ProducerCore>,
     /// Whether the task is scheduled. Set when a batch is opened, and cleared when no incomplete batch remains.
-    is_awaited: AtomicBool,
+    is_scheduled: AtomicBool,
 }
 
 /// Maximum interval between checks for expired batches.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const EXPIRY_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-impl Expiry {
+impl DeliveryTimeoutTask {
     /// Schedules the task, if necessary, because a batch was opened at `now`.
-    pub(super) fn note_opened(&self, shared: &Shared, now: Instant) {
-        if !self.is_awaited.swap(true, Ordering::AcqRel) {
-            shared.engine.timer.wake_at(self, now + shared.look_interval());
+    pub(super) fn on_batch_opened(&self, core: &ProducerCore, now: Instant) {
+        if !self.is_scheduled.swap(true, Ordering::AcqRel) {
+            core.engine.timer.wake_at(self, now + core.expiry_check_interval());
         }
     }
 }
 
-impl Task for Expiry {
+impl TimerTask for DeliveryTimeoutTask {
     fn run(&self, now: Instant) -> Option<Instant> {
-        let shared = self.shared.upgrade()?;
-        if !self.is_awaited.swap(false, Ordering::AcqRel) {
+        let core = self.core.upgrade()?;
+        if !self.is_scheduled.swap(false, Ordering::AcqRel) {
             return None;
         }
-        let is_left =
-            shared.queues.all().iter().map(|queue| queue.expire(&shared, now)).fold(false, |all, one| all | one);
-        if !is_left {
+        let has_incomplete =
+            core.queues.all().iter().map(|queue| queue.expire(&core, now)).fold(false, |all, one| all | one);
+        if !has_incomplete {
             return None; // opening the next batch schedules the task again
         }
-        self.is_awaited.store(true, Ordering::Release);
-        Some(now + shared.look_interval())
+        self.is_scheduled.store(true, Ordering::Release);
+        Some(now + core.expiry_check_interval())
     }
 }
 
 /// The partition queues that the linger timer must visit, ordered by due time.
 #[derive(Debug, Default)]
-pub(in crate::producer) struct Dues(Mutex<Agenda<Arc<PartitionQueue>>>);
+pub(in crate::producer) struct LingerSchedule(Mutex<DueQueue<Arc<PartitionQueue>>>);
 
-impl Dues {
+impl LingerSchedule {
     /// Schedules the linger timer to visit `queue` at `at`.
-    pub(in crate::producer) fn add(&self, at: Instant, queue: &Arc<PartitionQueue>, shared: &Shared) {
+    pub(in crate::producer) fn add(&self, at: Instant, queue: &Arc<PartitionQueue>, core: &ProducerCore) {
         let is_next = self.0.lock().add(at, Arc::clone(queue));
         if is_next {
-            shared.engine.lingering.wake_at(shared, at);
+            core.engine.linger_timer.wake_at(core, at);
         }
     }
 

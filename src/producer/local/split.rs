@@ -1,40 +1,40 @@
 //! Splitting of a batch that is too large for its topic, like Kafka's `RecordAccumulator.splitAndReenqueue`.
 
-use super::batch::Outcome;
+use super::batch::BatchResult;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::Appended;
+use crate::log::AppendInfo;
 use crate::record::{Batch, BatchBuilder, Compression, Record, RecordIter};
 
 /// The progress of a batch that is being written in several parts.
 #[derive(Debug, Default)]
-pub(super) struct Pieces {
+pub(super) struct SplitProgress {
     /// The finished parts in order, each with the offset delta of its first record and its result.
-    done: Vec<(i32, Result<Appended>)>,
+    done: Vec<(i32, Result<AppendInfo>)>,
     /// Index of the first record that is in no finished part.
     next: usize,
 }
 
-impl Pieces {
+impl SplitProgress {
     /// Returns whether any part is finished. The batch must then not be retried as a whole.
-    pub(super) fn has_some(&self) -> bool {
+    pub(super) fn has_started(&self) -> bool {
         !self.done.is_empty()
     }
 
     /// Takes the results of the parts as the result of the batch.
-    pub(super) fn outcome(&mut self) -> Outcome {
-        Outcome::Split(std::mem::take(&mut self.done))
+    pub(super) fn take_result(&mut self) -> BatchResult {
+        BatchResult::Split(std::mem::take(&mut self.done))
     }
 
     /// Fails the remaining records with `error`, and returns the result of the batch.
-    pub(super) fn failed(&mut self, error: Error) -> Outcome {
-        if !self.has_some() {
-            return Outcome::Whole(Err(error));
+    pub(super) fn fail_remaining(&mut self, error: Error) -> BatchResult {
+        if !self.has_started() {
+            return BatchResult::Whole(Err(error));
         }
-        self.note(self.next, Err(error));
-        self.outcome()
+        self.record_part(self.next, Err(error));
+        self.take_result()
     }
 
-    fn note(&mut self, from: usize, appended: Result<Appended>) {
+    fn record_part(&mut self, from: usize, appended: Result<AppendInfo>) {
         let delta = i32::try_from(from).unwrap_or(i32::MAX); // a batch has at most i32::MAX records
         self.done.push((delta, appended));
     }
@@ -49,37 +49,37 @@ impl Pieces {
 /// The next call resumes at the failed part.
 pub(super) fn split(
     builder: &mut BatchBuilder,
-    pieces: &mut Pieces,
-    append: &mut dyn FnMut(&mut BatchBuilder) -> Result<Appended>,
+    progress: &mut SplitProgress,
+    append: &mut dyn FnMut(&mut BatchBuilder) -> Result<AppendInfo>,
 ) -> Result<()> {
     let unreadable = || Error::illegal_state("internal error: cannot decode a newly built batch to split it");
     let bytes = builder.finish(Compression::None, None).map_err(|_| unreadable())?;
     let batch = Batch::first(bytes).ok().flatten().ok_or_else(unreadable)?;
     let records: Vec<Record<'_>> = RecordIter::new(batch, batch.records_bytes()).collect();
-    let left = records.get(pieces.next..).unwrap_or_default();
-    let mut piece = BatchBuilder::new();
+    let left = records.get(progress.next..).unwrap_or_default();
+    let mut part = BatchBuilder::new();
     let (first, second) = left.split_at(left.len() / 2);
-    let mut to_do = vec![(pieces.next + first.len(), second), (pieces.next, first)];
+    let mut to_do = vec![(progress.next + first.len(), second), (progress.next, first)];
     while let Some((from, records)) = to_do.pop() {
         if records.is_empty() {
             continue;
         }
-        piece.clear();
+        part.clear();
         for (delta, record) in (0..).zip(records) {
-            piece.push_record(delta, record);
+            part.push_record(delta, record);
         }
-        match append(&mut piece) {
+        match append(&mut part) {
             Err(error) if matches!(error.kind(), ErrorKind::RecordTooLarge { .. }) => {
                 if records.len() > 1 {
                     let (first, second) = records.split_at(records.len() / 2);
                     to_do.extend([(from + first.len(), second), (from, first)]);
                     continue;
                 }
-                pieces.note(from, Err(error));
+                progress.record_part(from, Err(error));
             }
-            appended => pieces.note(from, Ok(appended?)),
+            appended => progress.record_part(from, Ok(appended?)),
         }
-        pieces.next = from + records.len();
+        progress.next = from + records.len();
     }
     Ok(())
 }

@@ -16,30 +16,30 @@ const RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// `StoreFull` if there is still not enough space, and `Closed` if the broker was closed in the meantime.
 #[cold]
-pub(super) fn make_room(engine: &Engine, deadline: Option<Instant>, size: u64) -> Result<()> {
+pub(super) fn ensure_store_space(engine: &Engine, deadline: Option<Instant>, size: u64) -> Result<()> {
     let usage = engine.topics.usage();
     let has_reclaimed = || {
         engine.shares.reclaim();
-        usage.has_room(size)
+        usage.has_space(size)
     };
     if has_reclaimed() {
         return Ok(());
     }
     match engine.config.get_store_full_policy() {
-        StoreFullPolicy::Refuse => Err(usage.full()),
+        StoreFullPolicy::Refuse => Err(usage.full_error()),
         StoreFullPolicy::DropOldest => engine.topics.drop_oldest(size),
         StoreFullPolicy::Block => {
             let mut until = engine.clock.instant();
             while deadline.is_none_or(|deadline| until < deadline) {
                 until = deadline.map_or(until + RECLAIM_INTERVAL, |deadline| deadline.min(until + RECLAIM_INTERVAL));
-                let has_room = usage.wait_for_room(size, Some(until), || engine.check_open().is_err());
+                let has_room = usage.wait_for_space(size, Some(until), || engine.check_open().is_err());
                 engine.check_open()?;
                 if has_room || has_reclaimed() {
                     return Ok(());
                 }
             }
             engine.check_open()?;
-            Err(usage.full())
+            Err(usage.full_error())
         }
     }
 }

@@ -7,17 +7,17 @@
 use std::cell::Cell;
 
 thread_local! {
-    static WAITS: Cell<bool> = const { Cell::new(false) };
+    static HAS_WAITED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Marks this thread as having waited for a record that was the only one in its batch.
 #[inline]
-pub(in crate::producer) fn note_wait() {
-    let _ = WAITS.try_with(|waits| waits.set(true));
+pub(in crate::producer) fn mark_waited() {
+    let _ = HAS_WAITED.try_with(|waits| waits.set(true));
 }
 
 /// Returns whether this thread is expected to wait for the record that it is sending now, and clears the hint.
 #[inline]
-pub(super) fn take_wait() -> bool {
-    WAITS.try_with(|waits| waits.replace(false)).unwrap_or(false)
+pub(super) fn take_hint() -> bool {
+    HAS_WAITED.try_with(|waits| waits.replace(false)).unwrap_or(false)
 }

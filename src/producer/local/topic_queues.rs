@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::accumulator::{BatchLimits, PartitionQueue};
 use super::compression_ratio::CompressionRatio;
-use super::lazy_queues::MadeQueues;
-use super::producer_core::Shared;
+use super::lazy_queues::LazyQueues;
+use super::producer_core::ProducerCore;
 use crate::client::ProducerRecord;
 use crate::config::{TopicCompression, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
@@ -19,10 +19,10 @@ use crate::types::{Compression, Timestamp, TimestampType};
 
 /// All partition queues of a producer, by topic name.
 #[derive(Debug, Default)]
-pub(in crate::producer) struct TopicQueues(RwLock<HashMap<Arc<str>, Entry>>);
+pub(in crate::producer) struct QueuesByTopic(RwLock<HashMap<Arc<str>, TopicEntry>>);
 
 #[derive(Debug)]
-struct Entry {
+struct TopicEntry {
     topic: Arc<Topic>,
     queues: Arc<TopicQueue>,
 }
@@ -36,8 +36,8 @@ pub(in crate::producer) struct TopicQueue {
     /// Number of partitions.
     count: usize,
     /// The queues of the partitions that have received a record. Queues are created under the write lock of
-    /// [`TopicQueues`], and only in its current entry, so that the next version of the topic inherits all of them.
-    made: MadeQueues,
+    /// [`QueuesByTopic`], and only in its current entry, so that the next version of the topic inherits all of them.
+    partition_queues: LazyQueues,
     /// The topic's estimated compression ratio.
     ratio: Arc<CompressionRatio>,
     limits: RecordLimits,
@@ -56,32 +56,32 @@ struct RecordLimits {
 
 thread_local! {
     /// This thread's last lookup: the producer's number, the version of the topic list, and the topic's queues.
-    static LAST: RefCell<Option<(u64, u64, Arc<TopicQueue>)>> = const { RefCell::new(None) };
+    static LAST_LOOKUP: RefCell<Option<(u64, u64, Arc<TopicQueue>)>> = const { RefCell::new(None) };
 }
 
-impl TopicQueues {
+impl QueuesByTopic {
     /// Calls `work` with the queues of topic `name`. If the lookup fails, calls `missing` with the error, such as
     /// `UnknownTopicOrPartition`, or `InvalidTopic` for an internal topic.
     #[inline]
     pub(in crate::producer) fn with<R>(
         &self,
-        shared: &Shared,
+        core: &ProducerCore,
         name: &str,
         mut work: impl FnMut(&TopicQueue) -> R,
         missing: impl FnOnce(Error) -> R,
     ) -> R {
-        let version = shared.engine.topics.version();
+        let version = core.engine.topics.version();
         // The thread-local cache needs no lock. It is not replaced while it is borrowed (a callback is sending), and is
         // bypassed once it has been destroyed.
-        let done = LAST.try_with(|last| {
+        let done = LAST_LOOKUP.try_with(|last| {
             let last = last.try_borrow().ok()?;
             let (number, known, queues) = last.as_ref()?;
-            let is_it = *number == shared.number && *known == version && *queues.name == *name;
-            if is_it { Some(work(queues)) } else { None }
+            let is_hit = *number == core.number && *known == version && *queues.name == *name;
+            if is_hit { Some(work(queues)) } else { None }
         });
         match done {
             Ok(Some(done)) => done,
-            _ => match self.find_and_note(shared, name, version) {
+            _ => match self.find_and_cache(core, name, version) {
                 Ok(queues) => work(&queues),
                 Err(error) => missing(error),
             },
@@ -89,11 +89,11 @@ impl TopicQueues {
     }
 
     #[inline(never)]
-    fn find_and_note(&self, shared: &Shared, name: &str, version: u64) -> Result<Arc<TopicQueue>> {
-        let queues = self.find(shared, name)?;
-        let _ = LAST.try_with(|last| {
+    fn find_and_cache(&self, core: &ProducerCore, name: &str, version: u64) -> Result<Arc<TopicQueue>> {
+        let queues = self.find(core, name)?;
+        let _ = LAST_LOOKUP.try_with(|last| {
             if let Ok(mut last) = last.try_borrow_mut() {
-                let former = last.replace((shared.number, version, Arc::clone(&queues)));
+                let former = last.replace((core.number, version, Arc::clone(&queues)));
                 drop(last);
                 drop(former);
             }
@@ -102,77 +102,84 @@ impl TopicQueues {
     }
 
     /// Returns the queues of a topic, creating or refreshing its entry if necessary.
-    pub(in crate::producer) fn find(&self, shared: &Shared, name: &str) -> Result<Arc<TopicQueue>> {
+    pub(in crate::producer) fn find(&self, core: &ProducerCore, name: &str) -> Result<Arc<TopicQueue>> {
         if let Some(entry) = self.0.read().get(name).filter(|entry| entry.topic.is_current()) {
             return Ok(Arc::clone(&entry.queues));
         }
-        self.drop_deleted(shared);
+        self.drop_deleted(core);
         if is_internal(name) {
             let reason = "it is an internal topic, which only the broker writes to";
             return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
         }
         // Look up the topic under the lock, so that an older version of it never replaces a newer one.
         let mut entries = self.0.write();
-        shared.check_open()?; // a closed producer must not get new queues
-        let topic = shared.engine.topics.get(name)?;
+        core.check_open()?; // a closed producer must not get new queues
+        let topic = core.engine.topics.get(name)?;
         let name = Arc::clone(topic.name());
         let former = entries.get(&name);
         if let Some(entry) = former.filter(|entry| entry.topic.is_current()) {
             return Ok(Arc::clone(&entry.queues)); // another thread created it first
         }
-        let queues = Arc::new(TopicQueue::new(shared, &topic, former.map(|former| &*former.queues)));
-        let former = entries.insert(name, Entry { topic, queues: Arc::clone(&queues) });
+        let queues = Arc::new(TopicQueue::new(core, &topic, former.map(|former| &*former.queues)));
+        let former = entries.insert(name, TopicEntry { topic, queues: Arc::clone(&queues) });
         drop(entries);
         if let Some(former) = former.filter(|former| former.topic.is_deleted()) {
-            former.retire(shared);
+            former.retire(core);
         }
         Ok(queues)
     }
 
     /// Creates the queue for a partition's first record. Returns `None` if the partition no longer exists.
     #[cold]
-    pub(super) fn make(&self, shared: &Shared, topic: &str, number: usize) -> Option<Arc<PartitionQueue>> {
+    pub(super) fn create_queue(&self, core: &ProducerCore, topic: &str, number: usize) -> Option<Arc<PartitionQueue>> {
         let entries = self.0.write();
-        let Entry { topic, queues } = entries.get(topic)?; // a closed producer has no entries
+        let TopicEntry { topic, queues } = entries.get(topic)?; // a closed producer has no entries
         let partition = topic.partitions().get(number)?;
-        let make = || {
-            let limits = batch_limits(shared, topic.config());
-            PartitionQueue::new(shared, &queues.ratio, Arc::clone(partition), limits)
+        let create_queue = || {
+            let limits = batch_limits(core, topic.config());
+            PartitionQueue::new(core, &queues.ratio, Arc::clone(partition), limits)
         };
-        queues.made.get_or_make(number, make).cloned()
+        queues.partition_queues.get_or_create(number, create_queue).cloned()
     }
 
     /// Removes deleted topics, and fails their unwritten batches.
-    pub(super) fn drop_deleted(&self, shared: &Shared) {
-        let is_deleted = |entry: &Entry| !entry.topic.is_current() && entry.topic.is_deleted();
+    pub(super) fn drop_deleted(&self, core: &ProducerCore) {
+        let is_deleted = |entry: &TopicEntry| !entry.topic.is_current() && entry.topic.is_deleted();
         if !self.0.read().values().any(is_deleted) {
             return;
         }
         let deleted: Vec<_> = self.0.write().extract_if(|_, entry| is_deleted(entry)).collect();
         for (_, entry) in &deleted {
-            entry.retire(shared);
+            entry.retire(core);
         }
     }
 
     /// Returns the queues of all topics.
     pub(in crate::producer) fn all(&self) -> Vec<Arc<PartitionQueue>> {
-        self.0.read().values().flat_map(|entry| entry.queues.made.iter().map(|(_, queue)| Arc::clone(queue))).collect()
+        self.0
+            .read()
+            .values()
+            .flat_map(|entry| entry.queues.partition_queues.iter().map(|(_, queue)| Arc::clone(queue)))
+            .collect()
     }
 
     /// Removes all topics, and returns their queues.
     pub(super) fn take_all(&self) -> Vec<Arc<PartitionQueue>> {
         let entries = std::mem::take(&mut *self.0.write());
-        entries.values().flat_map(|entry| entry.queues.made.iter().map(|(_, queue)| Arc::clone(queue))).collect()
+        entries
+            .values()
+            .flat_map(|entry| entry.queues.partition_queues.iter().map(|(_, queue)| Arc::clone(queue)))
+            .collect()
     }
 }
 
-impl Entry {
+impl TopicEntry {
     /// Retires the queues of a deleted topic, failing their unwritten batches.
-    fn retire(&self, shared: &Shared) {
+    fn retire(&self, core: &ProducerCore) {
         let topic = self.topic.name().to_string();
         let error = Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: None });
-        for (_, queue) in self.queues.made.iter() {
-            queue.retire(shared, &error);
+        for (_, queue) in self.queues.partition_queues.iter() {
+            queue.retire(core, &error);
         }
     }
 }
@@ -180,22 +187,22 @@ impl Entry {
 impl TopicQueue {
     /// Creates the entry for `topic`. It inherits the queues, with their batches, of the partitions that it shares with
     /// `former`, the entry for an earlier version of the topic.
-    fn new(shared: &Shared, topic: &Topic, former: Option<&TopicQueue>) -> Self {
-        let limits = batch_limits(shared, topic.config());
+    fn new(core: &ProducerCore, topic: &Topic, former: Option<&TopicQueue>) -> Self {
+        let limits = batch_limits(core, topic.config());
         let ratio = former.map_or_else(|| Arc::new(CompressionRatio::new()), |former| Arc::clone(&former.ratio));
-        let made = MadeQueues::new(topic.partitions().len());
-        for (number, queue) in former.iter().flat_map(|former| former.made.iter()) {
-            if topic.partitions().get(number).is_some_and(|partition| queue.leads_to(partition)) {
+        let partition_queues = LazyQueues::new(topic.partitions().len());
+        for (number, queue) in former.iter().flat_map(|former| former.partition_queues.iter()) {
+            if topic.partitions().get(number).is_some_and(|partition| queue.appends_to(partition)) {
                 queue.set_limits(limits);
-                made.get_or_make(number, || Arc::clone(queue));
+                partition_queues.get_or_create(number, || Arc::clone(queue));
             }
         }
         TopicQueue {
             name: Arc::clone(topic.name()),
             sticky: StickyPartitioner::new(limits.size),
             count: topic.partitions().len(),
-            made,
-            limits: RecordLimits::new(shared, topic.config()),
+            partition_queues,
+            limits: RecordLimits::new(core, topic.config()),
             ratio,
         }
     }
@@ -203,7 +210,7 @@ impl TopicQueue {
     /// Returns the queue of a partition, if the partition has received a record.
     #[inline]
     pub(in crate::producer) fn queue(&self, number: usize) -> Option<&Arc<PartitionQueue>> {
-        self.made.get(number)
+        self.partition_queues.get(number)
     }
 
     /// Returns the number of bytes in a partition's closed, unwritten batches.
@@ -226,20 +233,20 @@ impl TopicQueue {
     ) -> Result<usize> {
         let limits = &self.limits;
         if limits.needs_key && record.key.is_none() {
-            return Err(self.refused(ErrorKind::InvalidRecord { reason: "a compacted topic needs a key" }, ""));
+            return Err(self.rejection(ErrorKind::InvalidRecord { reason: "a compacted topic needs a key" }, ""));
         }
         if let Some((before, after)) = limits.timestamps
             && timestamp != now
         {
-            check_timestamp(timestamp, now, before, after).map_err(|kind| self.refused(kind, ""))?;
+            check_timestamp(timestamp, now, before, after).map_err(|kind| self.rejection(kind, ""))?;
         }
         let headers = record.headers.iter().copied();
-        let size_max = BatchBuilder::size_alone_max(record.key, record.value, headers.clone());
+        let size_max = BatchBuilder::single_record_batch_size_max(record.key, record.value, headers.clone());
         let (limit, setting) = limits.size_max;
         if size_max > limit {
-            let size = BatchBuilder::size_alone(timestamp, record.key, record.value, headers);
+            let size = BatchBuilder::single_record_batch_size(timestamp, record.key, record.value, headers);
             if size > limit {
-                return Err(self.refused(ErrorKind::RecordTooLarge { size, limit }, setting));
+                return Err(self.rejection(ErrorKind::RecordTooLarge { size, limit }, setting));
             }
         }
         Ok(size_max)
@@ -248,24 +255,23 @@ impl TopicQueue {
     /// Builds the error for a rejected record. It names the topic and the violated setting, because no partition has
     /// been chosen yet.
     #[cold]
-    fn refused(&self, kind: ErrorKind, setting: &str) -> Error {
+    fn rejection(&self, kind: ErrorKind, setting: &str) -> Error {
         let by = if setting.is_empty() { "" } else { ", limited by " };
         Error::new(kind).caused_by(Error::illegal_argument(format!("rejected for topic {}{by}{setting}", self.name)))
     }
 }
 
 impl RecordLimits {
-    fn new(shared: &Shared, topic: &TopicConfig) -> Self {
-        let store_max = shared.engine.topics.usage().limit().and_then(|limit| usize::try_from(limit).ok());
+    fn new(core: &ProducerCore, topic: &TopicConfig) -> Self {
+        let store_max = core.engine.topics.usage().limit().and_then(|limit| usize::try_from(limit).ok());
         let millis = |limit: Duration| Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
         let timestamps = (topic.get_message_timestamp_type() == TimestampType::CreateTime).then(|| {
             (millis(topic.get_message_timestamp_before_max()), millis(topic.get_message_timestamp_after_max()))
         });
         // With compression, an oversized record may still fit, so the log checks the size instead.
-        let is_packed = batch_limits(shared, topic).compression != Compression::None;
-        let batch_max = (!is_packed).then(|| (batch_size_max(topic), "max.message.bytes or segment.bytes"));
-        let limits =
-            [(shared.config.get_max_request_size(), "max.request.size"), (shared.memory.limit(), "buffer.memory")];
+        let is_compressed = batch_limits(core, topic).compression != Compression::None;
+        let batch_max = (!is_compressed).then(|| (batch_size_max(topic), "max.message.bytes or segment.bytes"));
+        let limits = [(core.config.get_max_request_size(), "max.request.size"), (core.memory.limit(), "buffer.memory")];
         let store_max = store_max.map(|limit| (limit, "store.max.bytes"));
         let limits = batch_max.into_iter().chain(limits).chain(store_max);
         RecordLimits {
@@ -277,15 +283,15 @@ impl RecordLimits {
 }
 
 /// Returns the batch settings for a topic, combining the producer's and the topic's configuration.
-pub(in crate::producer) fn batch_limits(shared: &Shared, topic: &TopicConfig) -> BatchLimits {
-    let config = &shared.config;
+pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig) -> BatchLimits {
+    let config = &core.config;
     let compression = topic.get_compression_type().target(config.get_compression_type());
     let level = match topic.get_compression_type() {
         TopicCompression::Producer => config.get_compression_level(compression),
         TopicCompression::Codec(codec) => topic.get_compression_level(codec),
     };
     BatchLimits {
-        size: config.get_batch_size().min(batch_size_max(topic)).min(shared.memory.limit()),
+        size: config.get_batch_size().min(batch_size_max(topic)).min(core.memory.limit()),
         linger: config.get_linger(),
         compression,
         level,

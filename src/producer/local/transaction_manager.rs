@@ -4,26 +4,26 @@ use std::num::NonZeroU64;
 
 use super::callbacks::is_in_callback;
 use super::producer::LocalProducer;
-use super::producer_core::Shared;
+use super::producer_core::ProducerCore;
 use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{MemberIdentity, Refusal, TransactionalCommit};
-use crate::producer::transactions::{Step, has_failed, not_transactional};
+use crate::group::{GroupError, MemberIdentity, TransactionalCommit};
+use crate::producer::transactions::{TxnOperation, abortable_error, not_transactional_error};
 use crate::record::ProducerEpoch;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::types::TopicPartition;
 
 /// The number of the transaction in which a send started, or `None` for a non-transactional producer.
-pub(in crate::producer) type SentIn = Option<NonZeroU64>;
+pub(in crate::producer) type TxnNumber = Option<NonZeroU64>;
 
 /// The transaction state of a producer with a `transactional.id`.
 #[derive(Debug)]
-pub(in crate::producer) struct Transactional {
+pub(in crate::producer) struct TransactionManager {
     id: String,
     /// Held during each transactional call of the application. It is only ever acquired with `try_lock`.
-    stepping: Mutex<()>,
+    operation_lock: Mutex<()>,
     /// Read-locked while a batch is appended, so that no append can happen between two transactions.
-    phase: RwLock<(Phase, ProducerEpoch)>,
+    phase: RwLock<(TxnPhase, ProducerEpoch)>,
     /// Counts phase changes, and so identifies the open transaction. It is incremented under the write lock of `phase`,
     /// before the queues are drained. Senders compare it under a queue's lock, so no record can be added after the
     /// drain.
@@ -36,7 +36,7 @@ pub(in crate::producer) struct Transactional {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum TxnPhase {
     Uninitialized,
     Ready,
     Open,
@@ -47,32 +47,32 @@ enum Phase {
 }
 
 impl LocalProducer {
-    pub(in crate::producer) fn transact(&self, step: Step<'_>) -> Result<()> {
-        let shared = self.shared();
-        shared.check_open()?;
-        let transactional = shared.transactional.as_ref().ok_or_else(not_transactional)?;
-        let Some(_stepping) = transactional.stepping.try_lock().filter(|_| !is_in_callback()) else {
+    pub(in crate::producer) fn transact(&self, step: TxnOperation<'_>) -> Result<()> {
+        let core = self.core();
+        core.check_open()?;
+        let transactional = core.transactional.as_ref().ok_or_else(not_transactional_error)?;
+        let Some(_guard) = transactional.operation_lock.try_lock().filter(|_| !is_in_callback()) else {
             return Err(Error::illegal_state(
                 "transaction methods must not be called concurrently, or from a producer callback",
             ));
         };
-        let began = shared.engine.clock.instant();
-        let outcome = transactional.step(shared, step);
-        shared.stats.note_step(step, shared.engine.clock.instant().saturating_duration_since(began));
+        let started = core.engine.clock.instant();
+        let outcome = transactional.run_operation(core, step);
+        core.stats.record_txn_operation(step, core.engine.clock.instant().saturating_duration_since(started));
         outcome.inspect_err(|error| {
             if is_fatal(error) {
-                transactional.note_failure(error);
+                transactional.record_failure(error);
             }
         })
     }
 }
 
-impl Transactional {
+impl TransactionManager {
     pub(in crate::producer) fn new(id: &str) -> Self {
-        Transactional {
+        TransactionManager {
             id: id.to_owned(),
-            stepping: Mutex::default(),
-            phase: RwLock::new((Phase::Uninitialized, ProducerEpoch { id: -1, epoch: -1 })),
+            operation_lock: Mutex::default(),
+            phase: RwLock::new((TxnPhase::Uninitialized, ProducerEpoch { id: -1, epoch: -1 })),
             number: AtomicU64::new(0),
             failure: Mutex::default(),
             has_partitions: AtomicBool::new(false),
@@ -85,56 +85,56 @@ impl Transactional {
     }
 
     /// Returns the open transaction's number. Fails if no transaction is open, or if it has already failed.
-    pub(super) fn check_send(&self) -> Result<SentIn> {
+    pub(super) fn check_send(&self) -> Result<TxnNumber> {
         self.check_fatal()?;
         match self.phase.read().0 {
-            Phase::Open => self.check_failure().map(|()| NonZeroU64::new(self.number.load(Ordering::SeqCst))),
-            phase => Err(out_of_order(phase)),
+            TxnPhase::Open => self.check_failure().map(|()| NonZeroU64::new(self.number.load(Ordering::SeqCst))),
+            phase => Err(wrong_phase_error(phase)),
         }
     }
 
     /// Returns whether the given transaction has stopped accepting records.
     #[cold]
-    pub(in crate::producer) fn is_over(&self, sent_in: SentIn) -> bool {
-        sent_in != NonZeroU64::new(self.number.load(Ordering::SeqCst))
+    pub(in crate::producer) fn has_ended(&self, txn: TxnNumber) -> bool {
+        txn != NonZeroU64::new(self.number.load(Ordering::SeqCst))
     }
 
     /// Fails the transaction of a record that was rejected before it reached a batch. If that transaction has already
     /// ended, returns an error instead, so that a later transaction is not affected.
-    pub(super) fn note_refusal(&self, sent_in: SentIn, error: &Error) -> Result<()> {
+    pub(super) fn on_record_rejected(&self, txn: TxnNumber, error: &Error) -> Result<()> {
         let _phase = self.phase.read();
-        if self.is_over(sent_in) {
-            return Err(too_late());
+        if self.has_ended(txn) {
+            return Err(transaction_ended_error());
         }
-        self.note_failure(error);
+        self.record_failure(error);
         Ok(())
     }
 
     /// Adds `partition` to the transaction, and runs `append` as part of it.
     pub(in crate::producer) fn append<T>(
         &self,
-        shared: &Shared,
+        core: &ProducerCore,
         producer: ProducerEpoch,
         partition: &TopicPartition,
         append: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
         let phase = self.phase.read();
         match *phase {
-            (Phase::Open | Phase::Flushing, present) if present == producer => {}
-            (Phase::Open | Phase::Flushing | Phase::Aborting, _) => {
+            (TxnPhase::Open | TxnPhase::Flushing, current) if current == producer => {}
+            (TxnPhase::Open | TxnPhase::Flushing | TxnPhase::Aborting, _) => {
                 return Err(Error::new(ErrorKind::TransactionAborted));
             }
-            (phase, _) => return Err(out_of_order(phase)),
+            (phase, _) => return Err(wrong_phase_error(phase)),
         }
-        let coordinator = &shared.engine.transactions;
+        let coordinator = &core.engine.transactions;
         coordinator.add(&self.id, producer, std::slice::from_ref(partition))?;
         self.has_partitions.store(true, Ordering::Relaxed);
-        coordinator.within(&self.id, producer, partition, append)
+        coordinator.append_in_transaction(&self.id, producer, partition, append)
     }
 
     /// Records an error that prevents the transaction from committing. Call it before the error becomes visible to any
     /// other thread.
-    pub(super) fn note_failure(&self, error: &Error) {
+    pub(super) fn record_failure(&self, error: &Error) {
         let mut failure = self.failure.lock();
         if is_fatal(error) || (failure.is_none() && *error.kind() != ErrorKind::TransactionAborted) {
             *failure = Some(error.clone());
@@ -143,72 +143,75 @@ impl Transactional {
 
     /// Tells the coordinator that the producer is shutting down, so that consumers need not wait for its open
     /// transaction to time out.
-    pub(super) fn abandon(&self, shared: &Shared) {
-        shared.engine.transactions.abandon(&self.id, self.producer());
+    pub(super) fn abandon(&self, core: &ProducerCore) {
+        core.engine.transactions.abandon(&self.id, self.producer());
     }
 
-    fn step(&self, shared: &Shared, step: Step<'_>) -> Result<()> {
+    fn run_operation(&self, core: &ProducerCore, run_operation: TxnOperation<'_>) -> Result<()> {
         self.check_fatal()?;
         let phase = self.phase.read().0;
-        match (step, phase) {
-            (Step::Init, Phase::Uninitialized) => self.init(shared, None),
-            (Step::Begin, Phase::Ready) => {
+        match (run_operation, phase) {
+            (TxnOperation::Init, TxnPhase::Uninitialized) => self.init(core, None),
+            (TxnOperation::Begin, TxnPhase::Ready) => {
                 *self.failure.lock() = None;
                 self.has_partitions.store(false, Ordering::Relaxed);
-                self.enter(Phase::Open);
+                self.enter(TxnPhase::Open);
                 Ok(())
             }
-            (Step::SendOffsets(offsets, group), Phase::Open) => {
+            (TxnOperation::SendOffsets(offsets, group), TxnPhase::Open) => {
                 self.check_failure()?;
-                self.send_offsets(shared, offsets, group).inspect_err(|error| self.note_failure(error))
+                self.send_offsets(core, offsets, group).inspect_err(|error| self.record_failure(error))
             }
-            (Step::Commit, Phase::Open | Phase::Flushing) => self.flush(shared).and_then(|()| self.end(shared, true)),
-            (Step::Commit, Phase::Committing) => self.end(shared, true),
+            (TxnOperation::Commit, TxnPhase::Open | TxnPhase::Flushing) => {
+                self.flush(core).and_then(|()| self.end(core, true))
+            }
+            (TxnOperation::Commit, TxnPhase::Committing) => self.end(core, true),
             // The coordinator rejects the abort if it has already decided to commit.
-            (Step::Abort, Phase::Committing) => self.end(shared, false).and_then(|()| self.renew(shared)),
-            (Step::Abort, Phase::Open | Phase::Flushing | Phase::Aborting) => self.abort(shared),
-            _ => Err(out_of_order(phase)),
+            (TxnOperation::Abort, TxnPhase::Committing) => self.end(core, false).and_then(|()| self.bump_epoch(core)),
+            (TxnOperation::Abort, TxnPhase::Open | TxnPhase::Flushing | TxnPhase::Aborting) => self.abort(core),
+            _ => Err(wrong_phase_error(phase)),
         }
     }
 
-    fn init(&self, shared: &Shared, known_as: Option<ProducerEpoch>) -> Result<()> {
-        let timeout = shared.config.get_transaction_timeout();
-        let producer = shared.engine.transactions.init(
-            &self.id,
-            timeout,
-            known_as,
-            || shared.new_producer_id(),
-            shared.deadline(),
-        )?;
-        *self.phase.write() = (Phase::Ready, producer);
+    fn init(&self, core: &ProducerCore, current: Option<ProducerEpoch>) -> Result<()> {
+        let timeout = core.config.get_transaction_timeout();
+        let producer =
+            core.engine.transactions.init(&self.id, timeout, current, || core.new_producer_id(), core.deadline())?;
+        *self.phase.write() = (TxnPhase::Ready, producer);
         Ok(())
     }
 
     /// Gets a new producer epoch, which aborts the open transaction. The old epoch may have been fenced by a timeout,
     /// and the write of an expired batch may still be in flight.
-    fn renew(&self, shared: &Shared) -> Result<()> {
-        self.enter(Phase::Aborting);
-        self.init(shared, Some(self.producer()))
+    fn bump_epoch(&self, core: &ProducerCore) -> Result<()> {
+        self.enter(TxnPhase::Aborting);
+        self.init(core, Some(self.producer()))
     }
 
     fn send_offsets(
         &self,
-        shared: &Shared,
+        core: &ProducerCore,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
-        of: &ConsumerGroupMetadata,
+        group: &ConsumerGroupMetadata,
     ) -> Result<()> {
         if offsets.is_empty() {
             return Ok(());
         }
-        let commit =
-            TransactionalCommit { group: &of.group_id, member: member_of(of)?, may_be_nameless: false, offsets };
-        let (groups, producer) = (&shared.engine.coordinator, self.producer());
+        let commit = TransactionalCommit {
+            group: &group.group_id,
+            member: member_of(group)?,
+            allows_missing_member: false,
+            offsets,
+        };
+        let (groups, producer) = (&core.engine.coordinator, self.producer());
         let partition = groups.offsets_partition(commit.group)?;
-        self.append(shared, producer, partition.name(), || {
+        self.append(core, producer, partition.name(), || {
             groups.commit_in_transaction(producer, &partition, &commit).map(drop).map_err(|refusal| match refusal {
-                Refusal::Unwritten(error) => error,
-                Refusal::FencedInstanceId => Error::new(ErrorKind::FencedInstanceId { group: of.group_id.clone() }),
-                refusal => Error::new(ErrorKind::CommitFailed { group: of.group_id.clone() })
+                GroupError::Unwritten(error) => error,
+                GroupError::FencedInstanceId => {
+                    Error::new(ErrorKind::FencedInstanceId { group: group.group_id.clone() })
+                }
+                refusal => Error::new(ErrorKind::CommitFailed { group: group.group_id.clone() })
                     .caused_by(Error::illegal_state(refusal.to_string())),
             })
         })
@@ -216,41 +219,41 @@ impl Transactional {
 
     /// Writes the records of a transaction before its commit. The coordinator syncs them, together with the
     /// transaction's offsets.
-    fn flush(&self, shared: &Shared) -> Result<()> {
-        self.enter(Phase::Flushing);
+    fn flush(&self, core: &ProducerCore) -> Result<()> {
+        self.enter(TxnPhase::Flushing);
         self.check_failure()?;
-        settle_all(shared)?;
+        write_all_and_wait(core)?;
         // A concurrent close removes the queues before it fails their batches, so they can appear to be drained.
-        shared.check_open()?;
+        core.check_open()?;
         self.check_failure()?;
-        self.enter(Phase::Committing);
+        self.enter(TxnPhase::Committing);
         Ok(())
     }
 
-    fn abort(&self, shared: &Shared) -> Result<()> {
-        self.enter(Phase::Aborting);
-        settle_all(shared)?;
+    fn abort(&self, core: &ProducerCore) -> Result<()> {
+        self.enter(TxnPhase::Aborting);
+        write_all_and_wait(core)?;
         if self.has_partitions.load(Ordering::Relaxed) || self.failure.lock().is_some() {
-            return self.renew(shared);
+            return self.bump_epoch(core);
         }
-        self.enter(Phase::Ready);
+        self.enter(TxnPhase::Ready);
         Ok(())
     }
 
-    fn end(&self, shared: &Shared, commits: bool) -> Result<()> {
+    fn end(&self, core: &ProducerCore, commits: bool) -> Result<()> {
         if self.has_partitions.load(Ordering::Relaxed) {
-            shared.engine.transactions.end(&self.id, self.producer(), commits, shared.deadline())?;
+            core.engine.transactions.end(&self.id, self.producer(), commits, core.deadline())?;
         }
-        for queue in shared.queues.all() {
+        for queue in core.queues.all() {
             queue.callbacks.run(&queue);
         }
-        self.enter(Phase::Ready);
+        self.enter(TxnPhase::Ready);
         Ok(())
     }
 
-    fn enter(&self, phase: Phase) {
-        let mut present = self.phase.write();
-        present.0 = phase;
+    fn enter(&self, phase: TxnPhase) {
+        let mut current = self.phase.write();
+        current.0 = phase;
         self.number.fetch_add(1, Ordering::SeqCst);
     }
 
@@ -263,13 +266,13 @@ impl Transactional {
         if is_fatal(&error) || matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) {
             return Err(error);
         }
-        Err(has_failed(error))
+        Err(abortable_error(error))
     }
 }
 
 /// Blocks until every batch is written or has failed, for at most `max.block.ms`.
-fn settle_all(shared: &Shared) -> Result<()> {
-    if shared.settle(&shared.queues.all(), shared.deadline()) {
+fn write_all_and_wait(core: &ProducerCore) -> Result<()> {
+    if core.write_and_wait(&core.queues.all(), core.deadline()) {
         return Ok(());
     }
     let what = "the records of the transaction were not written within max.block.ms; try again".to_owned();
@@ -279,7 +282,7 @@ fn settle_all(shared: &Shared) -> Result<()> {
 fn member_of(consumer: &ConsumerGroupMetadata) -> Result<Option<MemberIdentity>> {
     match (consumer.member_id.clone(), consumer.generation_id) {
         _ if consumer.group_id.is_empty() => Err(Error::new(ErrorKind::InvalidGroupId)),
-        _ if consumer.of_cluster.0.is_some() => Err(Error::illegal_argument(
+        _ if consumer.cluster_metadata.0.is_some() => Err(Error::illegal_argument(
             "a local broker's transaction cannot commit the offsets of a Kafka cluster's consumer",
         )),
         (Some(member_id), Some(generation)) => {
@@ -295,19 +298,21 @@ fn is_fatal(error: &Error) -> bool {
 }
 
 /// Returns the error for a send whose transaction ended while the send was in progress.
-pub(super) fn too_late() -> Error {
+pub(super) fn transaction_ended_error() -> Error {
     Error::illegal_state(
         "the transaction ended before the record was added: let every send return before you commit or abort",
     )
 }
 
-fn out_of_order(phase: Phase) -> Error {
+fn wrong_phase_error(phase: TxnPhase) -> Error {
     Error::illegal_state(match phase {
-        Phase::Uninitialized => "the producer has a transactional.id: call init_transactions first",
-        Phase::Ready => "no transaction is open: call begin_transaction first",
-        Phase::Open => "a transaction is open: commit or abort it first",
-        Phase::Flushing | Phase::Committing => "the transaction is being committed: if that failed, commit or abort it",
-        Phase::Aborting => "the transaction is being aborted: if that failed, abort it again",
+        TxnPhase::Uninitialized => "the producer has a transactional.id: call init_transactions first",
+        TxnPhase::Ready => "no transaction is open: call begin_transaction first",
+        TxnPhase::Open => "a transaction is open: commit or abort it first",
+        TxnPhase::Flushing | TxnPhase::Committing => {
+            "the transaction is being committed: if that failed, commit or abort it"
+        }
+        TxnPhase::Aborting => "the transaction is being aborted: if that failed, abort it again",
     })
 }
 
@@ -333,15 +338,15 @@ mod tests {
         producer.send(ProducerRecord::new("t", "written")).unwrap().detach();
         producer.flush().unwrap();
         producer.send(ProducerRecord::new("t", "in memory")).unwrap().detach();
-        let shared = match &producer.backend {
-            ProducerBackend::Local(local) => local.shared(),
+        let core = match &producer.backend {
+            ProducerBackend::Local(local) => local.core(),
             #[cfg(feature = "kafka")]
             ProducerBackend::Cluster(_) => unreachable!(),
         };
         // Simulate a close that has got this far after the commit checked that the producer is open.
-        shared.close();
-        let _queues = shared.queues.take_all();
-        let committed = shared.transactional.as_ref().unwrap().step(shared, Step::Commit);
+        core.close();
+        let _queues = core.queues.take_all();
+        let committed = core.transactional.as_ref().unwrap().run_operation(core, TxnOperation::Commit);
         assert_eq!(*committed.unwrap_err().kind(), ErrorKind::Closed);
         assert_eq!(broker.partition(&TopicPartition::new("t", 0)).unwrap().last_stable_offset().unwrap(), 0);
     }

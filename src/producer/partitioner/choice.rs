@@ -8,7 +8,7 @@ use crate::topic::no_partition;
 
 /// The partition chosen for a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Choice {
+pub(crate) struct PartitionChoice {
     /// The partition number, which is less than the topic's partition count.
     pub(crate) partition: i32,
     /// Whether the sticky partitioner chose it. If so, the caller must report the appended bytes to it.
@@ -25,17 +25,17 @@ pub(crate) struct Choice {
 ///
 /// `IllegalArgument` for a negative partition, which `send` returns directly. `UnknownTopicOrPartition` for a partition
 /// that does not exist, which is reported through the acknowledgement, because the topic may still grow.
-pub(crate) fn choose(
+pub(crate) fn choose_partition(
     record: &ProducerRecord<'_>,
     config: &ProducerConfig,
     sticky: &StickyPartitioner,
     partitions: i32,
-) -> Result<Choice> {
+) -> Result<PartitionChoice> {
     if let Some(partition) = record.partition {
         if partition < 0 {
             return Err(Error::illegal_argument(format!("invalid partition {partition}: it must not be negative")));
         }
-        return existing(record, partition, partitions);
+        return check_partition_exists(record, partition, partitions);
     }
     if let Some(custom) = config.get_partitioner() {
         let partition = custom.partition(record, partitions);
@@ -43,19 +43,19 @@ pub(crate) fn choose(
             let reason = format!("the partitioner returned {partition}, but a partition must not be negative");
             return Err(Error::illegal_argument(reason));
         }
-        return existing(record, partition, partitions);
+        return check_partition_exists(record, partition, partitions);
     }
     Ok(match record.key {
         Some(key) if !config.get_partitioner_ignore_keys() => {
-            Choice { partition: partition_for_key(key, partitions), is_sticky: false }
+            PartitionChoice { partition: partition_for_key(key, partitions), is_sticky: false }
         }
-        _ => Choice { partition: sticky.current(partitions), is_sticky: true },
+        _ => PartitionChoice { partition: sticky.current(partitions), is_sticky: true },
     })
 }
 
-fn existing(record: &ProducerRecord<'_>, partition: i32, partitions: i32) -> Result<Choice> {
+fn check_partition_exists(record: &ProducerRecord<'_>, partition: i32, partitions: i32) -> Result<PartitionChoice> {
     if partition < partitions {
-        return Ok(Choice { partition, is_sticky: false });
+        return Ok(PartitionChoice { partition, is_sticky: false });
     }
     Err(no_partition(record.topic, partition, partitions))
 }
@@ -67,16 +67,16 @@ mod tests {
     use crate::error::ErrorKind;
 
     #[derive(Debug)]
-    struct Always(i32);
+    struct FixedPartitioner(i32);
 
-    impl Partitioner for Always {
+    impl Partitioner for FixedPartitioner {
         fn partition(&self, _: &ProducerRecord<'_>, _: i32) -> i32 {
             self.0
         }
     }
 
-    fn choice(config: ProducerConfig, record: &ProducerRecord<'_>) -> Result<Choice> {
-        choose(record, &config, &StickyPartitioner::new(100), 12)
+    fn choice(config: ProducerConfig, record: &ProducerRecord<'_>) -> Result<PartitionChoice> {
+        choose_partition(record, &config, &StickyPartitioner::new(100), 12)
     }
 
     fn chosen(config: ProducerConfig, record: &ProducerRecord<'_>) -> (i32, bool) {
@@ -89,7 +89,7 @@ mod tests {
         let (keyless, keyed) = (ProducerRecord::new("t", "v"), ProducerRecord::new("t", "v").key("user-1"));
         let explicit = keyed.clone().partition(11);
         let config = ProducerConfig::new;
-        let custom = || config().partitioner(Always(5));
+        let custom = || config().partitioner(FixedPartitioner(5));
         assert_eq!(chosen(custom(), &explicit), (11, false));
         assert_eq!(chosen(config().partitioner_ignore_keys(true), &explicit), (11, false));
         assert_eq!(chosen(custom(), &keyed), (5, false));
@@ -105,21 +105,21 @@ mod tests {
         let record = ProducerRecord::new("t", "v");
         let negative = [
             choice(ProducerConfig::new(), &record.clone().partition(-1)),
-            choice(ProducerConfig::new().partitioner(Always(-7)), &record),
-            choice(ProducerConfig::new().partitioner(Always(i32::MIN)), &record),
+            choice(ProducerConfig::new().partitioner(FixedPartitioner(-7)), &record),
+            choice(ProducerConfig::new().partitioner(FixedPartitioner(i32::MIN)), &record),
         ];
-        for refused in negative {
-            let error = refused.unwrap_err();
+        for result in negative {
+            let error = result.unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
         }
         let missing = [
             (choice(ProducerConfig::new(), &record.clone().partition(12)), 12),
-            (choice(ProducerConfig::new().partitioner(Always(12)), &record), 12),
-            (choice(ProducerConfig::new().partitioner(Always(i32::MAX)), &record), i32::MAX),
+            (choice(ProducerConfig::new().partitioner(FixedPartitioner(12)), &record), 12),
+            (choice(ProducerConfig::new().partitioner(FixedPartitioner(i32::MAX)), &record), i32::MAX),
         ];
-        for (refused, number) in missing {
+        for (result, number) in missing {
             let kind = ErrorKind::UnknownTopicOrPartition { topic: "t".to_owned(), partition: Some(number) };
-            assert_eq!(refused.unwrap_err().kind(), &kind);
+            assert_eq!(result.unwrap_err().kind(), &kind);
         }
     }
 
@@ -128,8 +128,8 @@ mod tests {
         use crate::sync::{Arc, AtomicU32, Ordering};
 
         #[derive(Debug)]
-        struct Counting(Arc<AtomicU32>);
-        impl Partitioner for Counting {
+        struct CountingPartitioner(Arc<AtomicU32>);
+        impl Partitioner for CountingPartitioner {
             fn partition(&self, record: &ProducerRecord<'_>, partitions: i32) -> i32 {
                 assert_eq!((record.get_topic(), record.get_key()), ("t", Some(&b"k"[..])));
                 assert_eq!((record.get_value(), record.get_headers().len()), (None, 1));
@@ -138,7 +138,7 @@ mod tests {
             }
         }
         let count = Arc::new(AtomicU32::new(0));
-        let config = ProducerConfig::new().partitioner(Counting(Arc::clone(&count)));
+        let config = ProducerConfig::new().partitioner(CountingPartitioner(Arc::clone(&count)));
         let record = ProducerRecord::tombstone("t", "k").header("h", Some("x"));
         assert_eq!(chosen(config, &record), (11, false));
         assert_eq!(count.load(Ordering::Relaxed), 1);

@@ -23,7 +23,7 @@ pub(crate) struct StickyPartitioner {
     /// to the previous partition, and those bytes count toward the new one. That is harmless, because any partition is
     /// correct.
     state: AtomicU64,
-    /// The state of the random number generator: a counter that advances by [`STEP`]. Relaxed, because values only need
+    /// The state of the random number generator: a counter that advances by [`RNG_INCREMENT`]. Relaxed, because values only need
     /// to be unique.
     draws: AtomicU64,
 }
@@ -49,18 +49,18 @@ impl StickyPartitioner {
     pub(crate) fn current(&self, partitions: i32) -> i32 {
         let state = self.state.load(Ordering::Relaxed);
         let (partition, _) = unpack(state);
-        if partition < count(partitions) { partition.cast_signed() } else { self.choose_anew(state, partitions) }
+        if partition < count(partitions) { partition.cast_signed() } else { self.choose_uniformly(state, partitions) }
     }
 
     /// Replaces an invalid current partition with a uniformly random one. Backlogs are not known here.
     #[cold]
-    fn choose_anew(&self, seen: u64, partitions: i32) -> i32 {
+    fn choose_uniformly(&self, seen: u64, partitions: i32) -> i32 {
         let chosen = pack(self.random(u64::from(count(partitions))) as u32, 0);
-        let settled = match self.state.compare_exchange(seen, chosen, Ordering::Relaxed, Ordering::Relaxed) {
+        let winner = match self.state.compare_exchange(seen, chosen, Ordering::Relaxed, Ordering::Relaxed) {
             Ok(_) => chosen,
             Err(other) => other, // another thread chose first
         };
-        unpack(settled).0.min(count(partitions) - 1).cast_signed()
+        unpack(winner).0.min(count(partitions) - 1).cast_signed()
     }
 
     /// Counts `bytes` sent to the current partition, and switches partitions if it has received enough.
@@ -70,10 +70,10 @@ impl StickyPartitioner {
     pub(crate) fn on_append(&self, bytes: usize, batch_complete: bool, partitions: i32, queues: impl Fn(usize) -> u64) {
         let mut state = self.state.load(Ordering::Relaxed);
         loop {
-            let (partition, got) = unpack(state);
-            let got = u32::try_from(bytes).map_or(u32::MAX, |bytes| got.saturating_add(bytes));
-            let moves_on = (self.batch_size <= got && batch_complete) || 2 * self.batch_size <= got;
-            let next = if moves_on { pack(self.draw(partitions, &queues), 0) } else { pack(partition, got) };
+            let (partition, received) = unpack(state);
+            let received = u32::try_from(bytes).map_or(u32::MAX, |bytes| received.saturating_add(bytes));
+            let switches = (self.batch_size <= received && batch_complete) || 2 * self.batch_size <= received;
+            let next = if switches { pack(self.draw(partitions, &queues), 0) } else { pack(partition, received) };
             match self.state.compare_exchange_weak(state, next, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => return,
                 Err(other) => state = other,
@@ -87,7 +87,7 @@ impl StickyPartitioner {
 
     /// Returns a uniformly random number below `total`.
     fn random(&self, total: u64) -> u64 {
-        let random = mix(self.draws.fetch_add(STEP, Ordering::Relaxed));
+        let random = mix(self.draws.fetch_add(RNG_INCREMENT, Ordering::Relaxed));
         // The high half of the product is uniform in 0..total, and needs no division.
         ((u128::from(random) * u128::from(total)) >> 64) as u64
     }
@@ -132,7 +132,7 @@ fn unpack(state: u64) -> (u32, u32) {
 }
 
 /// An odd number near 2^64 divided by the golden ratio: adding it visits all 2^64 values before one comes back.
-const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+const RNG_INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Scrambles a counter value into a pseudo-random number. This is the finalizer of SplitMix64, which is a bijection.
 fn mix(mut bits: u64) -> u64 {
@@ -152,7 +152,7 @@ mod tests {
     /// Returns how many random numbers `sticky` has drawn.
     fn draws(sticky: &StickyPartitioner, seed: u64) -> u64 {
         let distance = sticky.draws.load(Ordering::Relaxed).wrapping_sub(seed);
-        (0..1_000_000).find(|count| STEP.wrapping_mul(*count) == distance).unwrap()
+        (0..1_000_000).find(|count| RNG_INCREMENT.wrapping_mul(*count) == distance).unwrap()
     }
 
     #[test]
@@ -211,14 +211,14 @@ mod tests {
     fn partitions_with_larger_backlog_are_chosen_less_often() {
         let sticky = StickyPartitioner::with_seed(1, 42);
         let queues = [0, 3, 1];
-        let mut got = [0; 3];
+        let mut received = [0; 3];
         for _ in 0..8000 {
             sticky.on_append(1, true, 3, |partition| queues[partition]);
-            got[sticky.current(3) as usize] += 1;
+            received[sticky.current(3) as usize] += 1;
         }
-        for (got, weight) in got.into_iter().zip([4, 1, 3]) {
+        for (received, weight) in received.into_iter().zip([4, 1, 3]) {
             let expected = 1000 * weight;
-            assert!((expected - 150..=expected + 150).contains(&got), "{got} of {expected}");
+            assert!((expected - 150..=expected + 150).contains(&received), "{received} of {expected}");
         }
     }
 
@@ -262,8 +262,8 @@ mod tests {
     fn partition_is_stable_and_backlogs_are_not_read_between_switches() {
         let sticky = StickyPartitioner::new(1000);
         let partition = sticky.current(12);
-        let unasked = |_| panic!("backlogs must be read only when switching");
-        (0..9).for_each(|_| sticky.on_append(100, true, 12, unasked));
+        let must_not_be_called = |_| panic!("backlogs must be read only when switching");
+        (0..9).for_each(|_| sticky.on_append(100, true, 12, must_not_be_called));
         assert_eq!(sticky.current(12), partition);
         assert_eq!(sticky.current(partition + 1), partition, "the partition still exists");
         assert_eq!(sticky.current(1000), partition, "added partitions have no effect before the next switch");
@@ -290,19 +290,19 @@ mod tests {
         for seed in [0, 1 << 32, 0xdead_beef << 32, u64::MAX] {
             for partitions in [1, 2, 3, 10, 12, 50] {
                 let sticky = StickyPartitioner::with_seed(1, seed);
-                let mut got = vec![0; partitions as usize];
+                let mut received = vec![0; partitions as usize];
                 let mut stayed = 0;
                 let mut previous = -1;
                 for _ in 0..ROUNDS {
                     let partition = sticky.current(partitions);
-                    got[partition as usize] += 1;
+                    received[partition as usize] += 1;
                     stayed += i32::from(partition == previous);
                     previous = partition;
                     sticky.on_append(1, true, partitions, even);
                 }
                 let even = ROUNDS / partitions;
                 let spread = even / 3;
-                assert!(got.iter().all(|count| (even - spread..=even + spread).contains(count)), "{got:?}");
+                assert!(received.iter().all(|count| (even - spread..=even + spread).contains(count)), "{received:?}");
                 // A switch picks the same partition again with the same probability as any other.
                 assert!((even - spread - 1..=even + spread).contains(&stayed), "{stayed} of {even}");
             }

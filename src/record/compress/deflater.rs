@@ -14,9 +14,9 @@ use crate::sync::Mutex;
 /// The state of each compression codec, created on first use. Creating one allocates up to a megabyte, which costs more
 /// than compressing a small batch.
 #[derive(Default)]
-pub(super) struct Deflater {
+pub(super) struct Compressor {
     #[cfg(feature = "gzip")]
-    gzip: Option<gzip::Deflate>,
+    gzip: Option<gzip::GzipCompressor>,
     #[cfg(feature = "snappy")]
     snappy: Option<Box<snap::raw::Encoder>>,
     #[cfg(feature = "lz4")]
@@ -25,7 +25,7 @@ pub(super) struct Deflater {
     zstd: Option<zstd::zstd_safe::CCtx<'static>>,
 }
 
-impl Deflater {
+impl Compressor {
     /// Compresses `input` and appends it to `out`. `level` is clamped to the codec's range, and `None` selects its
     /// default. Snappy has no levels, and lz4 always uses its fast compressor.
     ///
@@ -37,7 +37,7 @@ impl Deflater {
         not(any(feature = "gzip", feature = "zstd")),
         expect(unused_variables, reason = "the codecs in this build have no levels")
     )]
-    pub(super) fn deflate(
+    pub(super) fn compress(
         &mut self,
         compression: Compression,
         level: Option<i32>,
@@ -50,15 +50,15 @@ impl Deflater {
                 Ok(())
             }
             #[cfg(feature = "gzip")]
-            Compression::Gzip => gzip::deflate(&mut self.gzip, level, input, out),
+            Compression::Gzip => gzip::compress(&mut self.gzip, level, input, out),
             #[cfg(feature = "snappy")]
             Compression::Snappy => {
-                xerial::deflate(self.snappy.get_or_insert_with(|| Box::new(snap::raw::Encoder::new())), input, out)
+                xerial::compress(self.snappy.get_or_insert_with(|| Box::new(snap::raw::Encoder::new())), input, out)
             }
             #[cfg(feature = "lz4")]
-            Compression::Lz4 => lz4::deflate(&mut self.lz4, input, out),
+            Compression::Lz4 => lz4::compress(&mut self.lz4, input, out),
             #[cfg(feature = "zstd")]
-            Compression::Zstd => zstandard::deflate(&mut self.zstd, level, input, out),
+            Compression::Zstd => zstandard::compress(&mut self.zstd, level, input, out),
             #[cfg(not(all(feature = "gzip", feature = "snappy", feature = "lz4", feature = "zstd")))]
             other => Err(Malformed::UnsupportedCompression(other.id())),
         }
@@ -66,34 +66,34 @@ impl Deflater {
 }
 
 /// Maximum number of pooled compressors: roughly the number of threads that compress concurrently.
-const KEPT: usize = 8;
+const POOL_LEN_MAX: usize = 8;
 
-static SPARE: Mutex<Vec<Deflater>> = Mutex::new(Vec::new());
+static POOL: Mutex<Vec<Compressor>> = Mutex::new(Vec::new());
 
-/// Like [`Deflater::deflate`], but uses a compressor from a global pool. Once the pool has one per concurrent thread,
+/// Like [`Compressor::compress`], but uses a compressor from a global pool. Once the pool has one per concurrent thread,
 /// only `out` is allocated.
-pub(in super::super) fn deflate(
+pub(in super::super) fn compress(
     compression: Compression,
     level: Option<i32>,
     input: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), Malformed> {
     if compression == Compression::None {
-        return Deflater::default().deflate(compression, level, input, out);
+        return Compressor::default().compress(compression, level, input, out);
     }
-    let spare = SPARE.lock().pop();
-    let mut deflater = spare.unwrap_or_default();
-    let result = deflater.deflate(compression, level, input, out);
-    let mut spare = SPARE.lock();
-    if spare.len() < KEPT {
-        spare.push(deflater);
+    let spare = POOL.lock().pop();
+    let mut compressor = spare.unwrap_or_default();
+    let result = compressor.compress(compression, level, input, out);
+    let mut spare = POOL.lock();
+    if spare.len() < POOL_LEN_MAX {
+        spare.push(compressor);
     }
     result
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::inflate;
+    use super::super::decompress;
     use super::*;
 
     const CODECS: [Compression; 4] = [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
@@ -109,18 +109,18 @@ mod tests {
 
     #[test]
     fn reused_compressor_matches_a_fresh_one() {
-        let mut used = Deflater::default();
+        let mut used = Compressor::default();
         for (seed, len) in [(1, 100_000), (2, 10), (3, 0), (4, 70_000), (5, 0), (6, 65_536), (7, 1)] {
             for (compression, level) in
                 supported().flat_map(|codec| [None, Some(1), Some(9)].map(|level| (codec, level)))
             {
                 let input = text(seed, len);
                 let (mut out, mut expected) = (b"before".to_vec(), b"before".to_vec());
-                used.deflate(compression, level, &input, &mut out).unwrap();
-                Deflater::default().deflate(compression, level, &input, &mut expected).unwrap();
+                used.compress(compression, level, &input, &mut out).unwrap();
+                Compressor::default().compress(compression, level, &input, &mut expected).unwrap();
                 assert_eq!(out, expected, "{compression} {level:?} {len}");
                 let mut back = Vec::new();
-                inflate(compression, &out[6..], &mut back, len).unwrap();
+                decompress(compression, &out[6..], &mut back, len).unwrap();
                 assert_eq!(back, input);
             }
         }
@@ -142,7 +142,7 @@ mod tests {
             }
             let len = |level| {
                 let mut out = Vec::new();
-                deflate(compression, Some(level), &words, &mut out).unwrap();
+                compress(compression, Some(level), &words, &mut out).unwrap();
                 out.len()
             };
             assert!(len(high) < len(low), "{compression}: {} and {}", len(low), len(high));

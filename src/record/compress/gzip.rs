@@ -2,9 +2,9 @@
 
 use flate2::{Compress, Decompress, FlushCompress, FlushDecompress, Status};
 
-use super::{Compression, InflateBuffer, Malformed};
+use super::{Compression, DecompressBuffer, Malformed};
 
-const BAD: Malformed = Malformed::BadCompression(Compression::Gzip);
+const INVALID: Malformed = Malformed::BadCompression(Compression::Gzip);
 const MAGIC: [u8; 3] = [0x1f, 0x8b, 8]; // the last byte selects the deflate method
 const HEADER_LEN: usize = 10;
 const HAS_HEADER_CRC: u8 = 0x02;
@@ -13,25 +13,25 @@ const HAS_NAME: u8 = 0x08;
 const HAS_COMMENT: u8 = 0x10;
 const RESERVED: u8 = 0xe0;
 /// Minimum number of bytes by which the output buffer grows.
-const ROOM_MIN: usize = 4096;
+const GROWTH_MIN: usize = 4096;
 
-pub(super) fn inflate(
+pub(super) fn decompress(
     state: &mut Option<Box<Decompress>>,
     mut input: &[u8],
-    out: &mut InflateBuffer,
+    out: &mut DecompressBuffer,
     limit: usize,
 ) -> Result<(), Malformed> {
     let start = out.len();
     let state = state.get_or_insert_with(|| Box::new(Decompress::new(false)));
     while !input.is_empty() {
-        let stream = behind_header(input).ok_or(BAD)?;
+        let stream = skip_header(input).ok_or(INVALID)?;
         let member = out.len();
-        let taken = inflate_member(state, stream, out, start, limit)?;
-        let (trailer, rest) = stream.get(taken..).and_then(<[u8]>::split_first_chunk::<8>).ok_or(BAD)?;
-        let inflated = out.as_slice().get(member..).unwrap_or_default();
-        let computed = u64::from(crc32fast::hash(inflated)) | (inflated.len() as u64) << 32;
+        let consumed = decompress_member(state, stream, out, start, limit)?;
+        let (trailer, rest) = stream.get(consumed..).and_then(<[u8]>::split_first_chunk::<8>).ok_or(INVALID)?;
+        let decompressed = out.as_slice().get(member..).unwrap_or_default();
+        let computed = u64::from(crc32fast::hash(decompressed)) | (decompressed.len() as u64) << 32;
         if u64::from_le_bytes(*trailer) != computed {
-            return Err(BAD);
+            return Err(INVALID);
         }
         input = rest;
     }
@@ -40,36 +40,36 @@ pub(super) fn inflate(
 
 /// Decompresses one deflate stream, and returns how many bytes of `input` it consumed. `start` is where the batch's
 /// output starts in `out`.
-fn inflate_member(
+fn decompress_member(
     state: &mut Decompress,
     input: &[u8],
-    out: &mut InflateBuffer,
+    out: &mut DecompressBuffer,
     start: usize,
     limit: usize,
 ) -> Result<usize, Malformed> {
     state.reset(false);
-    let mut wanted = input.len().saturating_mul(2).max(ROOM_MIN);
+    let mut wanted = input.len().saturating_mul(2).max(GROWTH_MIN);
     loop {
         // Allow one byte more than the limit, to distinguish a stream that ends at the limit from one that exceeds it.
-        let most = (start + 1).saturating_add(limit).saturating_sub(out.len());
-        let (taken, written) = (state.total_in(), state.total_out());
-        let rest = input.get(taken as usize..).unwrap_or_default();
-        let room = out.room(wanted.max(out.room_left()).min(most));
-        let status = state.decompress(rest, room, FlushDecompress::None).map_err(|_| BAD)?;
-        let progress = (state.total_in() - taken, state.total_out() - written);
+        let len_max = (start + 1).saturating_add(limit).saturating_sub(out.len());
+        let (consumed, written) = (state.total_in(), state.total_out());
+        let rest = input.get(consumed as usize..).unwrap_or_default();
+        let spare = out.spare_mut(wanted.max(out.spare_len()).min(len_max));
+        let status = state.decompress(rest, spare, FlushDecompress::None).map_err(|_| INVALID)?;
+        let progress = (state.total_in() - consumed, state.total_out() - written);
         out.advance(progress.1 as usize);
         if limit < out.len() - start {
             return Err(Malformed::TooLarge { limit });
         }
         match status {
             Status::StreamEnd => return Ok(state.total_in() as usize),
-            _ if progress == (0, 0) => return Err(BAD), // the input is truncated
+            _ if progress == (0, 0) => return Err(INVALID), // the input is truncated
             _ => wanted = wanted.saturating_mul(2),
         }
     }
 }
 
-fn behind_header(member: &[u8]) -> Option<&[u8]> {
+fn skip_header(member: &[u8]) -> Option<&[u8]> {
     let (header, mut rest) = member.split_first_chunk::<HEADER_LEN>()?;
     let flags = header[3];
     if !header.starts_with(&MAGIC) || flags & RESERVED != 0 {
@@ -96,7 +96,7 @@ fn behind_header(member: &[u8]) -> Option<&[u8]> {
 }
 
 /// A compressor, and the level that it was created with.
-pub(super) struct Deflate {
+pub(super) struct GzipCompressor {
     level: u32,
     state: Box<Compress>,
 }
@@ -104,8 +104,8 @@ pub(super) struct Deflate {
 /// A minimal gzip header: the deflate method, no file name, no timestamp, and an unknown operating system.
 const HEADER: [u8; HEADER_LEN] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
-pub(super) fn deflate(
-    state: &mut Option<Deflate>,
+pub(super) fn compress(
+    state: &mut Option<GzipCompressor>,
     level: Option<i32>,
     input: &[u8],
     out: &mut Vec<u8>,
@@ -118,21 +118,21 @@ pub(super) fn deflate(
     if state.as_ref().is_some_and(|state| state.level != level.level()) {
         *state = None;
     }
-    let new = || Deflate { level: level.level(), state: Box::new(Compress::new(level, false)) };
+    let new = || GzipCompressor { level: level.level(), state: Box::new(Compress::new(level, false)) };
     let state = &mut state.get_or_insert_with(new).state;
     state.reset();
     out.extend_from_slice(&HEADER);
-    let mut room = (input.len() / 2).max(ROOM_MIN);
+    let mut additional = (input.len() / 2).max(GROWTH_MIN);
     loop {
-        out.reserve(room);
-        let taken = state.total_in();
-        let rest = input.get(taken as usize..).unwrap_or_default();
+        out.reserve(additional);
+        let consumed = state.total_in();
+        let rest = input.get(consumed as usize..).unwrap_or_default();
         let before = out.len();
-        let status = state.compress_vec(rest, out, FlushCompress::Finish).map_err(|_| BAD)?;
+        let status = state.compress_vec(rest, out, FlushCompress::Finish).map_err(|_| INVALID)?;
         match status {
             Status::StreamEnd => break,
-            _ if out.len() == before && state.total_in() == taken => return Err(BAD),
-            _ => room = (room / 2).max(ROOM_MIN),
+            _ if out.len() == before && state.total_in() == consumed => return Err(INVALID),
+            _ => additional = (additional / 2).max(GROWTH_MIN),
         }
     }
     out.extend_from_slice(&crc32fast::hash(input).to_le_bytes());

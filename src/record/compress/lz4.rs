@@ -6,9 +6,9 @@ use std::io::Write;
 use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 use twox_hash::XxHash32;
 
-use super::{Compression, InflateBuffer, Malformed};
+use super::{Compression, DecompressBuffer, Malformed};
 
-const BAD: Malformed = Malformed::BadCompression(Compression::Lz4);
+const INVALID: Malformed = Malformed::BadCompression(Compression::Lz4);
 const MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 /// The required frame flags: version 01, independent blocks, and the reserved and dictionary bits clear.
 const FLAGS: u8 = 0b0110_0000;
@@ -20,33 +20,33 @@ const STORED: u32 = 1 << 31;
 /// Upper bound on a block's expansion ratio: each length byte encodes at most 255 bytes.
 const EXPANSION_MAX: usize = 255;
 
-pub(super) fn inflate(input: &[u8], out: &mut InflateBuffer, limit: usize) -> Result<(), Malformed> {
+pub(super) fn decompress(input: &[u8], out: &mut DecompressBuffer, limit: usize) -> Result<(), Malformed> {
     let start = out.len();
-    let (flags, block_max, mut rest) = header(input).ok_or(BAD)?;
+    let (flags, block_max, mut rest) = header(input).ok_or(INVALID)?;
     loop {
         let word = u32::from_le_bytes(*take(&mut rest)?);
         if word == 0 {
             break;
         }
         let len = (word & !STORED) as usize;
-        let (block, tail) = rest.split_at_checked(len).filter(|_| len <= block_max).ok_or(BAD)?;
+        let (block, tail) = rest.split_at_checked(len).filter(|_| len <= block_max).ok_or(INVALID)?;
         rest = tail;
         if flags & HAS_BLOCK_CHECKSUMS != 0 && *take(&mut rest)? != XxHash32::oneshot(0, block).to_le_bytes() {
-            return Err(BAD);
+            return Err(INVALID);
         }
-        inflate_block(block, word & STORED != 0, block_max, out, start, limit)?;
+        decompress_block(block, word & STORED != 0, block_max, out, start, limit)?;
     }
     if flags & HAS_CONTENT_CHECKSUM != 0 {
         let content = out.as_slice().get(start..).unwrap_or_default();
         if *take(&mut rest)? != XxHash32::oneshot(0, content).to_le_bytes() {
-            return Err(BAD);
+            return Err(INVALID);
         }
     }
     Ok(())
 }
 
 fn take<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8; 4], Malformed> {
-    let (word, tail) = rest.split_first_chunk().ok_or(BAD)?;
+    let (word, tail) = rest.split_first_chunk().ok_or(INVALID)?;
     *rest = tail;
     Ok(word)
 }
@@ -70,33 +70,33 @@ fn header(input: &[u8]) -> Option<(u8, usize, &[u8])> {
 }
 
 /// Decompresses one block into `out`. `start` is where the batch's output starts in `out`.
-fn inflate_block(
+fn decompress_block(
     block: &[u8],
     stored: bool,
     block_max: usize,
-    out: &mut InflateBuffer,
+    out: &mut DecompressBuffer,
     start: usize,
     limit: usize,
 ) -> Result<(), Malformed> {
-    let most = limit - (out.len() - start); // the output so far never exceeds the limit
+    let len_max = limit - (out.len() - start); // the output so far never exceeds the limit
     if stored {
-        if most < block.len() {
+        if len_max < block.len() {
             return Err(Malformed::TooLarge { limit });
         }
-        out.room(block.len()).copy_from_slice(block);
+        out.spare_mut(block.len()).copy_from_slice(block);
         out.advance(block.len());
         return Ok(());
     }
     let possible = block.len().saturating_mul(EXPANSION_MAX).min(block_max);
-    match lz4_flex::block::decompress_into(block, out.room(possible.min(most))) {
+    match lz4_flex::block::decompress_into(block, out.spare_mut(possible.min(len_max))) {
         Ok(written) => {
             out.advance(written);
             Ok(())
         }
-        Err(lz4_flex::block::DecompressError::OutputTooSmall { .. }) if most < possible => {
+        Err(lz4_flex::block::DecompressError::OutputTooSmall { .. }) if len_max < possible => {
             Err(Malformed::TooLarge { limit })
         }
-        Err(_) => Err(BAD),
+        Err(_) => Err(INVALID),
     }
 }
 
@@ -106,7 +106,7 @@ pub(super) type FrameWriter = FrameEncoder<Vec<u8>>;
 /// An empty frame, as Kafka's clients write it. The encoder only produces one as its very first frame.
 const EMPTY: [u8; 11] = [0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82, 0, 0, 0, 0];
 
-pub(super) fn deflate(state: &mut Option<FrameWriter>, input: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
+pub(super) fn compress(state: &mut Option<FrameWriter>, input: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
     if input.is_empty() {
         out.extend_from_slice(&EMPTY);
         return Ok(());
@@ -121,7 +121,7 @@ pub(super) fn deflate(state: &mut Option<FrameWriter>, input: &[u8], out: &mut V
     std::mem::swap(encoder.get_mut(), out);
     if !written {
         *state = None; // the encoder is stuck in the middle of a frame
-        return Err(BAD);
+        return Err(INVALID);
     }
     Ok(())
 }

@@ -4,47 +4,47 @@
 use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 use zstd::zstd_safe::{CCtx, CParameter, DCtx, compress_bound};
 
-use super::{Compression, InflateBuffer, Malformed};
+use super::{Compression, DecompressBuffer, Malformed};
 use crate::types::resize_with_zeros;
 
-const BAD: Malformed = Malformed::BadCompression(Compression::Zstd);
+const INVALID: Malformed = Malformed::BadCompression(Compression::Zstd);
 const MAGIC: u32 = 0xfd2f_b528;
 const SKIPPABLE: u32 = 0x184d_2a50; // and the next 15 values
 const BLOCK_MAX: usize = 128 << 10;
 /// A compression context that uses more bytes than this is not reused. The highest levels need hundreds of megabytes
 /// for large batches.
-const KEPT_MAX: usize = 16 << 20;
+const REUSED_CONTEXT_MAX: usize = 16 << 20;
 
-pub(super) fn inflate(
+pub(super) fn decompress(
     state: &mut Option<DCtx<'static>>,
     input: &[u8],
-    out: &mut InflateBuffer,
+    out: &mut DecompressBuffer,
     limit: usize,
 ) -> Result<(), Malformed> {
-    let possible = bound(input).ok_or(BAD)?;
+    let possible = bound(input).ok_or(INVALID)?;
     let state = match state {
         Some(state) => state,
-        None => state.insert(DCtx::try_create().ok_or(BAD)?),
+        None => state.insert(DCtx::try_create().ok_or(INVALID)?),
     };
     // The content size in a frame is optional and untrusted, so start with an estimate and grow it.
     let mut wanted = input.len().saturating_mul(4);
     loop {
-        let room = wanted.max(out.room_left()).min(possible).min(limit);
-        match state.decompress(out.room(room), input) {
+        let output_len = wanted.max(out.spare_len()).min(possible).min(limit);
+        match state.decompress(out.spare_mut(output_len), input) {
             Ok(written) => {
                 out.advance(written);
                 return Ok(());
             }
-            Err(code) if code != too_small() || room == possible => return Err(BAD),
-            Err(_) if room == limit => return Err(Malformed::TooLarge { limit }),
-            Err(_) => wanted = room.saturating_mul(4),
+            Err(code) if code != too_small() || output_len == possible => return Err(INVALID),
+            Err(_) if output_len == limit => return Err(Malformed::TooLarge { limit }),
+            Err(_) => wanted = output_len.saturating_mul(4),
         }
     }
 }
 
 /// Compresses `input` into one frame without a content size, as Kafka's clients do. The codec still knows the size, so
 /// the window and the decoder's memory are no larger than the batch.
-pub(super) fn deflate(
+pub(super) fn compress(
     state: &mut Option<CCtx<'static>>,
     level: Option<i32>,
     input: &[u8],
@@ -54,17 +54,17 @@ pub(super) fn deflate(
     let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL).clamp(*range.start(), *range.end());
     let context = match state {
         Some(context) => context,
-        None => state.insert(CCtx::try_create().ok_or(BAD)?),
+        None => state.insert(CCtx::try_create().ok_or(INVALID)?),
     };
-    context.set_parameter(CParameter::CompressionLevel(level)).map_err(|_| BAD)?;
-    context.set_parameter(CParameter::ContentSizeFlag(false)).map_err(|_| BAD)?;
+    context.set_parameter(CParameter::CompressionLevel(level)).map_err(|_| INVALID)?;
+    context.set_parameter(CParameter::ContentSizeFlag(false)).map_err(|_| INVALID)?;
     let start = out.len();
     resize_with_zeros(out, start + compress_bound(input.len()));
     let written = context.compress2(out.get_mut(start..).unwrap_or_default(), input);
-    if KEPT_MAX < context.sizeof() || written.is_err() {
+    if REUSED_CONTEXT_MAX < context.sizeof() || written.is_err() {
         *state = None;
     }
-    out.truncate(start + written.map_err(|_| BAD)?);
+    out.truncate(start + written.map_err(|_| INVALID)?);
     Ok(())
 }
 

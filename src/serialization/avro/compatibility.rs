@@ -74,29 +74,29 @@ impl SchemaCompatibility {
         let earlier = earlier.iter().rev().filter_map(|text| AvroSchema::parse(text).ok());
         let count =
             if matches!(self, BackwardTransitive | ForwardTransitive | FullTransitive) { usize::MAX } else { 1 };
-        for old in earlier.filter(|old| new.follows(old)).take(count) {
+        for old in earlier.filter(|old| new.is_later_version_of(old)).take(count) {
             if matches!(self, Any | Backward | BackwardTransitive | Full | FullTransitive)
-                && let Err(reason) = reads_all(&old, new)
+                && let Err(reason) = check_reads_all(&old, new)
             {
                 let reason = format!("the new schema cannot read data written with the earlier one: {reason}");
                 if self == Any {
                     tracing::warn!("the schema {} has changed, and {reason}", new.name().unwrap_or_default());
                 } else {
-                    return Err(self.refused(&old, new, &reason));
+                    return Err(self.incompatibility_error(&old, new, &reason));
                 }
             }
             if matches!(self, Forward | ForwardTransitive | Full | FullTransitive)
-                && let Err(reason) = reads_all(new, &old)
+                && let Err(reason) = check_reads_all(new, &old)
             {
                 let reason = format!("the earlier schema cannot read data written with the new one: {reason}");
-                return Err(self.refused(&old, new, &reason));
+                return Err(self.incompatibility_error(&old, new, &reason));
             }
         }
         Ok(())
     }
 
-    fn refused(self, old: &AvroSchema, new: &AvroSchema, reason: &str) -> SerializerError {
-        let (name, old) = (new.name().unwrap_or_default(), old.shown());
+    fn incompatibility_error(self, old: &AvroSchema, new: &AvroSchema, reason: &str) -> SerializerError {
+        let (name, old) = (new.name().unwrap_or_default(), old.truncated_text());
         format!(
             "compatibility {} does not allow this change of the schema {name}: {reason}; if no record was \
              written with the earlier schema, allow the change once with SchemaCompatibility::None; the earlier \
@@ -108,6 +108,6 @@ impl SchemaCompatibility {
 }
 
 /// Checks that `reader` can read every value that `writer` allows, and returns the reason if it cannot.
-fn reads_all(writer: &AvroSchema, reader: &AvroSchema) -> Result<(), String> {
-    Resolution::new(writer, reader)?.gap().map_or(Ok(()), |gap| Err(gap.to_owned()))
+fn check_reads_all(writer: &AvroSchema, reader: &AvroSchema) -> Result<(), String> {
+    Resolution::new(writer, reader)?.partial_incompatibility().map_or(Ok(()), |gap| Err(gap.to_owned()))
 }

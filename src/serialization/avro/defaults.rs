@@ -4,7 +4,7 @@ use apache_avro::Schema;
 use apache_avro::schema::{InnerDecimalSchema, NamesRef, UuidSchema};
 use serde_json::Value;
 
-use super::translation::put_whole;
+use super::translation::put_varint;
 
 /// The maximum nesting depth of a default value. Without a limit, a record whose default contains itself would recurse
 /// forever.
@@ -16,21 +16,33 @@ const DEPTH_MAX: usize = 64;
 /// branches.
 pub(super) fn default_bytes(schema: &Schema, names: &NamesRef<'_>, default: &Value) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
-    put(schema, names, default, &mut out, 0)?;
+    encode_default(schema, names, default, &mut out, 0)?;
     Ok(out)
 }
 
-fn put(schema: &Schema, names: &NamesRef<'_>, default: &Value, out: &mut Vec<u8>, depth: usize) -> Result<(), String> {
-    let unfit = || format!("{default} is not a valid default value for {schema}");
+fn encode_default(
+    schema: &Schema,
+    names: &NamesRef<'_>,
+    default: &Value,
+    out: &mut Vec<u8>,
+    depth: usize,
+) -> Result<(), String> {
+    let mismatch = || format!("{default} is not a valid default value for {schema}");
     if DEPTH_MAX < depth {
         return Err("the default value contains itself".to_owned());
     }
     match schema {
         Schema::Ref { name } => {
-            put(names.get(name).ok_or_else(|| format!("{name} is not defined"))?, names, default, out, depth + 1)?;
+            encode_default(
+                names.get(name).ok_or_else(|| format!("{name} is not defined"))?,
+                names,
+                default,
+                out,
+                depth + 1,
+            )?;
         }
-        Schema::Null => default.as_null().ok_or_else(unfit)?,
-        Schema::Boolean => out.push(default.as_bool().ok_or_else(unfit)?.into()),
+        Schema::Null => default.as_null().ok_or_else(mismatch)?,
+        Schema::Boolean => out.push(default.as_bool().ok_or_else(mismatch)?.into()),
         Schema::Int
         | Schema::Date
         | Schema::TimeMillis
@@ -41,55 +53,59 @@ fn put(schema: &Schema, names: &NamesRef<'_>, default: &Value, out: &mut Vec<u8>
         | Schema::TimestampNanos
         | Schema::LocalTimestampMillis
         | Schema::LocalTimestampMicros
-        | Schema::LocalTimestampNanos => put_whole(default.as_i64().ok_or_else(unfit)?, out),
-        Schema::Float => out.extend((default.as_f64().ok_or_else(unfit)? as f32).to_le_bytes()),
-        Schema::Double => out.extend(default.as_f64().ok_or_else(unfit)?.to_le_bytes()),
+        | Schema::LocalTimestampNanos => put_varint(default.as_i64().ok_or_else(mismatch)?, out),
+        Schema::Float => out.extend((default.as_f64().ok_or_else(mismatch)? as f32).to_le_bytes()),
+        Schema::Double => out.extend(default.as_f64().ok_or_else(mismatch)?.to_le_bytes()),
         Schema::String | Schema::Uuid(UuidSchema::String) => {
-            put_sized(default.as_str().ok_or_else(unfit)?.as_bytes(), out)
+            put_length_prefixed(default.as_str().ok_or_else(mismatch)?.as_bytes(), out)
         }
         Schema::Bytes | Schema::BigDecimal | Schema::Uuid(UuidSchema::Bytes) => {
-            put_sized(&bytes(default).ok_or_else(unfit)?, out);
+            put_length_prefixed(&json_to_bytes(default).ok_or_else(mismatch)?, out);
         }
         Schema::Decimal(decimal) => match &decimal.inner {
-            InnerDecimalSchema::Bytes => put_sized(&bytes(default).ok_or_else(unfit)?, out),
-            InnerDecimalSchema::Fixed(_) => out.extend(bytes(default).ok_or_else(unfit)?),
+            InnerDecimalSchema::Bytes => put_length_prefixed(&json_to_bytes(default).ok_or_else(mismatch)?, out),
+            InnerDecimalSchema::Fixed(_) => out.extend(json_to_bytes(default).ok_or_else(mismatch)?),
         },
         Schema::Fixed(fixed) | Schema::Duration(fixed) | Schema::Uuid(UuidSchema::Fixed(fixed)) => {
-            out.extend(bytes(default).filter(|bytes| bytes.len() == fixed.size).ok_or_else(unfit)?);
+            out.extend(
+                json_to_bytes(default)
+                    .filter(|json_to_bytes| json_to_bytes.len() == fixed.size)
+                    .ok_or_else(mismatch)?,
+            );
         }
         Schema::Enum(symbols) => {
             let number = symbols.symbols.iter().position(|symbol| Some(symbol.as_str()) == default.as_str());
-            put_count(number.ok_or_else(unfit)?, out);
+            put_count(number.ok_or_else(mismatch)?, out);
         }
         Schema::Array(array) => {
-            let elements = default.as_array().ok_or_else(unfit)?;
+            let elements = default.as_array().ok_or_else(mismatch)?;
             put_count(elements.len(), out);
-            elements.iter().try_for_each(|element| put(&array.items, names, element, out, depth + 1))?;
-            put_end(elements.len(), out);
+            elements.iter().try_for_each(|element| encode_default(&array.items, names, element, out, depth + 1))?;
+            put_terminator(elements.len(), out);
         }
         Schema::Map(map) => {
-            let entries = default.as_object().ok_or_else(unfit)?;
+            let entries = default.as_object().ok_or_else(mismatch)?;
             put_count(entries.len(), out);
             for (key, value) in entries {
-                put_sized(key.as_bytes(), out);
-                put(&map.types, names, value, out, depth + 1)?;
+                put_length_prefixed(key.as_bytes(), out);
+                encode_default(&map.types, names, value, out, depth + 1)?;
             }
-            put_end(entries.len(), out);
+            put_terminator(entries.len(), out);
         }
         Schema::Union(union) => {
             let start = out.len();
             let mut fits = |(number, variant): (usize, &Schema)| {
                 out.truncate(start);
                 put_count(number, out);
-                put(variant, names, default, out, depth + 1).is_ok()
+                encode_default(variant, names, default, out, depth + 1).is_ok()
             };
-            union.variants().iter().enumerate().find(|branch| fits(*branch)).ok_or_else(unfit)?;
+            union.variants().iter().enumerate().find(|branch| fits(*branch)).ok_or_else(mismatch)?;
         }
         Schema::Record(record) => {
-            let values = default.as_object().ok_or_else(unfit)?;
+            let values = default.as_object().ok_or_else(mismatch)?;
             for field in &record.fields {
-                let value = values.get(&field.name).or(field.default.as_ref()).ok_or_else(unfit)?;
-                put(&field.schema, names, value, out, depth + 1)?;
+                let value = values.get(&field.name).or(field.default.as_ref()).ok_or_else(mismatch)?;
+                encode_default(&field.schema, names, value, out, depth + 1)?;
             }
         }
     }
@@ -97,21 +113,21 @@ fn put(schema: &Schema, names: &NamesRef<'_>, default: &Value, out: &mut Vec<u8>
 }
 
 /// Decodes a JSON string in which each character's code point is one byte.
-fn bytes(default: &Value) -> Option<Vec<u8>> {
+fn json_to_bytes(default: &Value) -> Option<Vec<u8>> {
     default.as_str()?.chars().map(|char| u8::try_from(char).ok()).collect()
 }
 
-fn put_sized(bytes: &[u8], out: &mut Vec<u8>) {
-    put_count(bytes.len(), out);
-    out.extend(bytes);
+fn put_length_prefixed(json_to_bytes: &[u8], out: &mut Vec<u8>) {
+    put_count(json_to_bytes.len(), out);
+    out.extend(json_to_bytes);
 }
 
 fn put_count(count: usize, out: &mut Vec<u8>) {
-    put_whole(i64::try_from(count).unwrap_or(i64::MAX), out);
+    put_varint(i64::try_from(count).unwrap_or(i64::MAX), out);
 }
 
 /// Terminates an array or a map. An empty one is already terminated by its count of zero.
-fn put_end(count: usize, out: &mut Vec<u8>) {
+fn put_terminator(count: usize, out: &mut Vec<u8>) {
     if 0 < count {
         put_count(0, out);
     }

@@ -6,8 +6,8 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use serde::de::DeserializeOwned;
 
-use super::form::Form;
-use super::reader::Reader;
+use super::form::RepresentationHint;
+use super::reader::ValueReader;
 use super::resolution::Resolution;
 use super::schema::{AvroSchema, SchemaId, header_name, prefix, split_prefix};
 use crate::record::Headers;
@@ -28,14 +28,14 @@ use crate::types::RecordPart;
 pub struct AvroDeserializer {
     schema: AvroSchema,
     /// The resolution for records written with the reader's own schema.
-    same: Arc<Resolution>,
+    identity: Arc<Resolution>,
     /// The resolution for records without a schema id.
     unnamed: Arc<Resolution>,
     has_prefix: bool,
     /// The resolutions for the schemas that the application passed to `with_prefix`.
-    named: Resolutions,
-    home: Option<Home>,
-    form: Form,
+    by_registry_id: Resolutions,
+    lookup: Option<SchemaLookup>,
+    form: RepresentationHint,
 }
 
 /// Resolutions to the reader's schema, by the id of the writer's schema.
@@ -43,16 +43,16 @@ type Resolutions = HashMap<SchemaId, Arc<Resolution>>;
 
 /// The schema store in which writer schemas are looked up, with the header that holds their ids.
 #[derive(Clone, Debug)]
-struct Home {
+struct SchemaLookup {
     schemas: Arc<dyn Schemas>,
     header: &'static str,
     /// The cached resolutions for schemas that were already looked up.
-    found: Arc<RwLock<Resolutions>>,
+    cache: Arc<RwLock<Resolutions>>,
 }
 
 /// A panic cannot leave inconsistent state, because a resolution is either cached completely or not at all.
-impl UnwindSafe for Home {}
-impl RefUnwindSafe for Home {}
+impl UnwindSafe for SchemaLookup {}
+impl RefUnwindSafe for SchemaLookup {}
 
 impl AvroDeserializer {
     /// Creates a deserializer with the reader schema `schema`, given as JSON.
@@ -63,12 +63,20 @@ impl AvroDeserializer {
     /// records deeply enough to overflow the stack.
     pub fn new(schema: &str) -> Result<Self, DeserializerError> {
         let schema = AvroSchema::parse(schema)?;
-        if schema.contains_itself() {
+        if schema.is_recursive() {
             return Err("recursive schemas cannot be read: a record of the schema can contain itself".into());
         }
-        let same = Arc::new(Resolution::new(&schema, &schema)?);
-        let (named, form) = (HashMap::new(), Form::default());
-        Ok(AvroDeserializer { schema, unnamed: Arc::clone(&same), same, has_prefix: false, named, home: None, form })
+        let identity = Arc::new(Resolution::new(&schema, &schema)?);
+        let (by_registry_id, form) = (HashMap::new(), RepresentationHint::default());
+        Ok(AvroDeserializer {
+            schema,
+            unnamed: Arc::clone(&identity),
+            identity,
+            has_prefix: false,
+            by_registry_id,
+            lookup: None,
+            form,
+        })
     }
 
     /// Expects the prefix that schema registry serializers write before each value: a zero byte and a four-byte schema
@@ -93,7 +101,7 @@ impl AvroDeserializer {
     pub fn with_prefix(mut self, schemas: &[(i32, &str)]) -> Result<Self, DeserializerError> {
         self.has_prefix = true;
         for (number, text) in schemas {
-            self.named.insert(prefix(*number), self.resolution(text)?);
+            self.by_registry_id.insert(prefix(*number), self.resolution(text)?);
         }
         Ok(self)
     }
@@ -115,54 +123,55 @@ impl AvroDeserializer {
     /// [`ReadOnlyBroker`](crate::ReadOnlyBroker). In a consumer, it replaces the store of the consumer's directory, for
     /// records that come from another directory.
     pub fn with_schemas(mut self, part: RecordPart, schemas: &Arc<dyn Schemas>) -> Self {
-        self.home = Some(Home { schemas: Arc::clone(schemas), header: header_name(part), found: Arc::default() });
+        self.lookup =
+            Some(SchemaLookup { schemas: Arc::clone(schemas), header: header_name(part), cache: Arc::default() });
         self
     }
 
     /// Resolves the writer schema `writer` against this deserializer's schema.
     fn resolution(&self, writer: &str) -> Result<Arc<Resolution>, DeserializerError> {
         let writer = AvroSchema::parse(writer)?;
-        let resolved = Resolution::new(&writer, &self.schema);
-        Ok(Arc::new(resolved.map_err(|reason| {
-            let (from, to) = (writer.shown(), self.schema.shown());
+        let translate = Resolution::new(&writer, &self.schema);
+        Ok(Arc::new(translate.map_err(|reason| {
+            let (from, to) = (writer.truncated_text(), self.schema.truncated_text());
             format!("{reason}: the record was written with the schema {from}, and cannot be read with {to}")
         })?))
     }
 
-    fn find(&self, id: &[u8]) -> Result<Arc<Resolution>, DeserializerError> {
+    fn resolution_for_id(&self, id: &[u8]) -> Result<Arc<Resolution>, DeserializerError> {
         if *id == **self.schema.id() {
-            return Ok(Arc::clone(&self.same));
+            return Ok(Arc::clone(&self.identity));
         }
-        if let Some(named) = self.named.get(id) {
-            return Ok(Arc::clone(named));
+        if let Some(by_registry_id) = self.by_registry_id.get(id) {
+            return Ok(Arc::clone(by_registry_id));
         }
         let unknown = || {
             let name: String = id.iter().skip(1).map(|byte| format!("{byte:02x}")).collect();
             format!("the record was written with schema {name}, which is not stored in this data directory")
         };
-        let home = self.home.as_ref().ok_or_else(unknown)?;
-        if let Some(found) = home.found.read().get(id) {
+        let lookup = self.lookup.as_ref().ok_or_else(unknown)?;
+        if let Some(found) = lookup.cache.read().get(id) {
             return Ok(Arc::clone(found));
         }
-        let found = self.resolution(&home.schemas.find(id)?.ok_or_else(unknown)?)?;
-        home.found.write().insert(id.into(), Arc::clone(&found));
+        let found = self.resolution(&lookup.schemas.find(id)?.ok_or_else(unknown)?)?;
+        lookup.cache.write().insert(id.into(), Arc::clone(&found));
         Ok(found)
     }
 
     /// Translates a value from its writer schema to the encoding of this deserializer's schema.
-    fn resolved<'a>(&self, headers: Headers<'_>, bytes: &'a [u8]) -> Result<Cow<'a, [u8]>, DeserializerError> {
+    fn translate<'a>(&self, headers: Headers<'_>, bytes: &'a [u8]) -> Result<Cow<'a, [u8]>, DeserializerError> {
         if self.has_prefix {
-            let parted =
+            let id_and_value =
                 split_prefix(bytes).ok_or("the value does not begin with a zero byte and a four-byte schema id")?;
-            return self.find(parted.0)?.translate(parted.1);
+            return self.resolution_for_id(id_and_value.0)?.translate(id_and_value.1);
         }
         // The last header wins, because a forwarded record may still have its old header first.
         let header = self
-            .home
+            .lookup
             .as_ref()
-            .and_then(|home| headers.filter(|header| header.key_bytes() == home.header.as_bytes()).last());
+            .and_then(|lookup| headers.filter(|header| header.key_bytes() == lookup.header.as_bytes()).last());
         match header.and_then(|header| header.value()) {
-            Some(id) => self.find(id)?.translate(bytes),
+            Some(id) => self.resolution_for_id(id)?.translate(bytes),
             None => self.unnamed.translate(bytes),
         }
     }
@@ -172,10 +181,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Deserializer<T> for AvroDeseri
     type Kept = T;
 
     fn deserialize(&self, _: &str, headers: Headers<'_>, bytes: &[u8]) -> Result<T, DeserializerError> {
-        let bytes = self.resolved(headers, bytes)?;
+        let bytes = self.translate(headers, bytes)?;
         let names = self.schema.names()?;
-        let value = self.form.fit(|is_text| {
-            T::deserialize(Reader::new(&mut &bytes[..], self.schema.schema(), names.get_names(), is_text)?)
+        let value = self.form.try_both(|is_text| {
+            T::deserialize(ValueReader::new(&mut &bytes[..], self.schema.schema(), names.get_names(), is_text)?)
         });
         Ok(value?)
     }
@@ -185,7 +194,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Deserializer<T> for AvroDeseri
     }
 
     fn use_schemas(&mut self, part: RecordPart, schemas: &Arc<dyn Schemas>) {
-        if self.home.is_none() {
+        if self.lookup.is_none() {
             *self = self.clone().with_schemas(part, schemas);
         }
     }

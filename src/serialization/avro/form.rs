@@ -8,18 +8,18 @@ use crate::sync::{Arc, AtomicBool, Ordering};
 /// schema. The choice must be made for the whole value before its types are known, so the other representation is tried
 /// if the first fails. A value that needs both is rejected. The representation that succeeded last is tried first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Form {
+pub(super) struct RepresentationHint {
     is_text: Arc<AtomicBool>,
 }
 
-impl Form {
+impl RepresentationHint {
     /// Calls `attempt` with the preferred representation (`true` for human-readable), and with the other one if that
     /// fails.
     ///
     /// # Errors
     ///
     /// The error of the binary representation, if both fail.
-    pub(super) fn fit<T, E>(&self, mut attempt: impl FnMut(bool) -> Result<T, E>) -> Result<T, E> {
+    pub(super) fn try_both<T, E>(&self, mut attempt: impl FnMut(bool) -> Result<T, E>) -> Result<T, E> {
         let is_text = self.is_text.load(Ordering::Relaxed);
         attempt(is_text).or_else(|error| match attempt(!is_text) {
             Ok(done) => {

@@ -251,7 +251,7 @@ mod tests {
         use serde_bytes::ByteBuf;
         use uuid::Uuid;
         #[track_caller]
-        fn both<T>(schema: &str, value: T, expected: &[u8])
+        fn assert_round_trip<T>(schema: &str, value: T, expected: &[u8])
         where
             T: Serialize + serde::de::DeserializeOwned + PartialEq + std::fmt::Debug + Clone + Send + Sync + 'static,
         {
@@ -261,21 +261,25 @@ mod tests {
         let logical = |base: &str, name: &str| format!(r#"{{"type": {base}, "logicalType": "{name}"}}"#);
         let id = Uuid::from_u128(0x123e_4567_e89b_12d3_a456_4266_1417_4000);
         let text = [&[72][..], id.to_string().as_bytes()].concat();
-        both(&logical("\"string\"", "uuid"), id, &text);
-        both(&logical("\"string\"", "uuid"), id.to_string(), &text);
-        both("\"string\"", id, &text);
-        both(&format!("[\"null\", {}]", logical("\"string\"", "uuid")), Some(id), &[&[2][..], &text].concat());
-        both(r#"{"type": "fixed", "name": "U", "size": 16, "logicalType": "uuid"}"#, id, id.as_bytes());
-        both(
+        assert_round_trip(&logical("\"string\"", "uuid"), id, &text);
+        assert_round_trip(&logical("\"string\"", "uuid"), id.to_string(), &text);
+        assert_round_trip("\"string\"", id, &text);
+        assert_round_trip(
+            &format!("[\"null\", {}]", logical("\"string\"", "uuid")),
+            Some(id),
+            &[&[2][..], &text].concat(),
+        );
+        assert_round_trip(r#"{"type": "fixed", "name": "U", "size": 16, "logicalType": "uuid"}"#, id, id.as_bytes());
+        assert_round_trip(
             r#"{"type": "fixed", "name": "D", "size": 12, "logicalType": "duration"}"#,
             ByteBuf::from([1; 12]),
             &[1; 12],
         );
         let decimal = r#"{"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}"#;
-        both(decimal, ByteBuf::from([1, 2]), &[4, 1, 2]);
-        both(&logical("\"int\"", "date"), 19_000, &[0xf0, 0xa8, 0x02]);
+        assert_round_trip(decimal, ByteBuf::from([1, 2]), &[4, 1, 2]);
+        assert_round_trip(&logical("\"int\"", "date"), 19_000, &[0xf0, 0xa8, 0x02]);
         for name in ["timestamp-millis", "timestamp-micros", "local-timestamp-millis", "time-micros"] {
-            both(&logical("\"long\"", name), -1_i64, &[1]);
+            assert_round_trip(&logical("\"long\"", name), -1_i64, &[1]);
         }
     }
 }

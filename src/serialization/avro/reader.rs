@@ -14,8 +14,8 @@ use apache_avro::schema::{
 use serde::de::value::{Error, U32Deserializer};
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeserializer, VariantAccess, Visitor};
 
-use super::parts::{Of, Parts};
-use super::translation::{take, take_whole};
+use super::parts::{CompoundAccess, CompoundKind};
+use super::translation::{take, take_varint};
 
 /// The attribute of a wrapper record that is read as the value of its only field.
 const UNION_OF_RECORDS: &str = "org.apache.avro.rust.union_of_records";
@@ -24,7 +24,7 @@ const UNION_OF_RECORDS: &str = "org.apache.avro.rust.union_of_records";
 const TUPLE: &str = "org.apache.avro.rust.tuple";
 
 /// A serde deserializer for one Avro value.
-pub(super) struct Reader<'r, 'b, 's> {
+pub(super) struct ValueReader<'r, 'b, 's> {
     /// The remaining input, starting with this value.
     rest: &'r mut &'b [u8],
     /// The value's schema, with references already resolved.
@@ -34,83 +34,83 @@ pub(super) struct Reader<'r, 'b, 's> {
     /// Whether types with two representations use the human-readable one.
     is_text: bool,
     /// Whether the value is in a union with several records, so that a struct must have its record's name.
-    is_one_of_several: bool,
+    requires_record_name: bool,
 }
 
-pub(super) type Outcome<T> = Result<T, Error>;
+pub(super) type ReadResult<T> = Result<T, Error>;
 
-impl<'r, 'b, 's> Reader<'r, 'b, 's> {
+impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
     pub(super) fn new(
         rest: &'r mut &'b [u8],
         schema: &'s Schema,
         names: &'s NamesRef<'s>,
         is_text: bool,
-    ) -> Outcome<Self> {
+    ) -> ReadResult<Self> {
         let schema = resolve(schema, names)?;
-        Ok(Reader { rest, schema, names, is_text, is_one_of_several: false })
+        Ok(ValueReader { rest, schema, names, is_text, requires_record_name: false })
     }
 
     /// Returns a reader for the next value, which has the given schema.
-    pub(super) fn part(&mut self, schema: &'s Schema) -> Outcome<Reader<'_, 'b, 's>> {
-        Reader::new(self.rest, schema, self.names, self.is_text)
+    pub(super) fn next_value(&mut self, schema: &'s Schema) -> ReadResult<ValueReader<'_, 'b, 's>> {
+        ValueReader::new(self.rest, schema, self.names, self.is_text)
     }
 
     /// Returns a reader for this same value, to read it as the element of a one-element tuple.
-    pub(super) fn itself(&mut self) -> Reader<'_, 'b, 's> {
-        Reader { rest: self.rest, ..*self }
+    pub(super) fn reborrow(&mut self) -> ValueReader<'_, 'b, 's> {
+        ValueReader { rest: self.rest, ..*self }
     }
 
-    /// Returns a reader for a record field like [`part`](Self::part), and unwraps a wrapper record.
-    pub(super) fn field(&mut self, schema: &'s Schema) -> Outcome<Reader<'_, 'b, 's>> {
+    /// Returns a reader for a record field like [`next_value`](Self::next_value), and unwraps a wrapper record.
+    pub(super) fn field(&mut self, schema: &'s Schema) -> ReadResult<ValueReader<'_, 'b, 's>> {
         match resolve(schema, self.names)? {
-            Schema::Record(record) if has(record, UNION_OF_RECORDS) && record.fields.len() == 1 => {
-                self.part(&record.fields.first().ok_or_else(ends)?.schema)
+            Schema::Record(record) if has_attribute(record, UNION_OF_RECORDS) && record.fields.len() == 1 => {
+                self.next_value(&record.fields.first().ok_or_else(index_out_of_range)?.schema)
             }
-            schema => self.part(schema),
+            schema => self.next_value(schema),
         }
     }
 
     /// If the schema is a union, reads the branch index and returns a reader for that branch.
-    fn chosen(mut self) -> Outcome<Self> {
+    fn select_branch(mut self) -> ReadResult<Self> {
         if let Schema::Union(union) = self.schema {
             let (_, schema) = self.branch(union)?;
             let is_record = |schema| matches!(resolve(schema, self.names), Ok(Schema::Record(_)));
-            self.is_one_of_several = 1 < union.variants().iter().filter(|schema| is_record(schema)).count();
+            self.requires_record_name = 1 < union.variants().iter().filter(|schema| is_record(schema)).count();
             self.schema = schema;
         }
         Ok(self)
     }
 
-    fn branch(&mut self, union: &'s UnionSchema) -> Outcome<(u32, &'s Schema)> {
-        let number = u32::try_from(self.whole()?).map_err(Error::custom)?;
-        let schema = union.variants().get(number as usize).ok_or_else(ends)?;
+    fn branch(&mut self, union: &'s UnionSchema) -> ReadResult<(u32, &'s Schema)> {
+        let number = u32::try_from(self.read_long()?).map_err(Error::custom)?;
+        let schema = union.variants().get(number as usize).ok_or_else(index_out_of_range)?;
         Ok((number, resolve(schema, self.names)?))
     }
 
-    fn symbol(&mut self, symbols: &'s EnumSchema) -> Outcome<&'s str> {
-        let number = usize::try_from(self.whole()?).map_err(Error::custom)?;
-        symbols.symbols.get(number).map(String::as_str).ok_or_else(ends)
+    fn symbol(&mut self, symbols: &'s EnumSchema) -> ReadResult<&'s str> {
+        let number = usize::try_from(self.read_long()?).map_err(Error::custom)?;
+        symbols.symbols.get(number).map(String::as_str).ok_or_else(index_out_of_range)
     }
 
-    fn whole(&mut self) -> Outcome<i64> {
-        take_whole(self.rest).map_err(Error::custom)
+    fn read_long(&mut self) -> ReadResult<i64> {
+        take_varint(self.rest).map_err(Error::custom)
     }
 
-    fn take(&mut self, len: usize) -> Outcome<&'b [u8]> {
+    fn take(&mut self, len: usize) -> ReadResult<&'b [u8]> {
         take(self.rest, len).map_err(Error::custom)
     }
 
-    fn sized(&mut self) -> Outcome<&'b [u8]> {
-        let len = usize::try_from(self.whole()?).map_err(Error::custom)?;
+    fn read_length_prefixed(&mut self) -> ReadResult<&'b [u8]> {
+        let len = usize::try_from(self.read_long()?).map_err(Error::custom)?;
         self.take(len)
     }
 
-    fn array<const LEN: usize>(&mut self) -> Outcome<[u8; LEN]> {
+    fn array<const LEN: usize>(&mut self) -> ReadResult<[u8; LEN]> {
         self.take(LEN)?.try_into().map_err(Error::custom)
     }
 
     /// Reads an integer that the schema must declare as a `long` if `is_long` is set, and as an `int` otherwise.
-    fn number<T: TryFrom<i64, Error: Display>>(mut self, is_long: bool, expected: &str) -> Outcome<T> {
+    fn number<T: TryFrom<i64, Error: Display>>(mut self, is_long: bool, expected: &str) -> ReadResult<T> {
         let fits = match self.schema {
             Schema::Int | Schema::Date | Schema::TimeMillis => !is_long,
             Schema::Long
@@ -123,21 +123,21 @@ impl<'r, 'b, 's> Reader<'r, 'b, 's> {
             | Schema::LocalTimestampNanos => is_long,
             _ => false,
         };
-        if fits { T::try_from(self.whole()?).map_err(Error::custom) } else { Err(self.unfit(expected)) }
+        if fits { T::try_from(self.read_long()?).map_err(Error::custom) } else { Err(self.type_mismatch(expected)) }
     }
 
     /// Reads the bytes of an integer that Avro has no type for, and that is stored as the fixed type `name`.
-    fn wide<const LEN: usize>(mut self, name: &str) -> Outcome<[u8; LEN]> {
+    fn read_wide_integer<const LEN: usize>(mut self, name: &str) -> ReadResult<[u8; LEN]> {
         match self.schema {
             Schema::Fixed(fixed) if fixed.size == LEN && fixed.name.as_ref() == name => self.array(),
-            _ => Err(self.unfit(&format!("a fixed {name} of {LEN} bytes"))),
+            _ => Err(self.type_mismatch(&format!("a fixed {name} of {LEN} bytes"))),
         }
     }
 
     /// Returns the value's record schema, if it can be read as a struct called `name`.
-    fn record(&self, name: &str) -> Outcome<&'s RecordSchema> {
+    fn record(&self, name: &str) -> ReadResult<&'s RecordSchema> {
         match self.schema {
-            Schema::Record(record) if self.is_one_of_several && record.name.name() != name => {
+            Schema::Record(record) if self.requires_record_name && record.name.name() != name => {
                 let there = record.name.name();
                 Err(Error::custom(format!(
                     "record {there} of a union is not a {name}: read the union as an enum with a variant for \
@@ -145,30 +145,30 @@ impl<'r, 'b, 's> Reader<'r, 'b, 's> {
                 )))
             }
             Schema::Record(record) => Ok(record),
-            _ => Err(self.unfit(&format!("a record for {name}"))),
+            _ => Err(self.type_mismatch(&format!("a record for {name}"))),
         }
     }
 
-    fn fields(self, record: &'s RecordSchema) -> Parts<'r, 'b, 's> {
-        Parts::new(self, Of::Record(record), 0)
+    fn fields(self, record: &'s RecordSchema) -> CompoundAccess<'r, 'b, 's> {
+        CompoundAccess::new(self, CompoundKind::Record(record), 0)
     }
 
-    fn blocks(mut self, element: &'s Schema) -> Outcome<Parts<'r, 'b, 's>> {
-        let count = self.block()?;
-        Ok(Parts::new(self, Of::Blocks(element), count))
+    fn blocks(mut self, element: &'s Schema) -> ReadResult<CompoundAccess<'r, 'b, 's>> {
+        let count = self.read_block_count()?;
+        Ok(CompoundAccess::new(self, CompoundKind::Blocks(element), count))
     }
 
     /// Reads the number of elements in the next block of an array or a map.
-    pub(super) fn block(&mut self) -> Outcome<usize> {
-        let count = self.whole()?;
+    pub(super) fn read_block_count(&mut self) -> ReadResult<usize> {
+        let count = self.read_long()?;
         if count < 0 {
-            self.whole()?; // the block's size in bytes
+            self.read_long()?; // the block's size in bytes
         }
         usize::try_from(count.unsigned_abs()).map_err(Error::custom)
     }
 
     #[cold]
-    fn unfit(&self, expected: &str) -> Error {
+    fn type_mismatch(&self, expected: &str) -> Error {
         Error::custom(format!(
             "the schema has {:?} where the Rust type needs {expected}",
             SchemaKind::from(self.schema)
@@ -176,7 +176,7 @@ impl<'r, 'b, 's> Reader<'r, 'b, 's> {
     }
 }
 
-fn resolve<'s>(schema: &'s Schema, names: &'s NamesRef<'s>) -> Outcome<&'s Schema> {
+fn resolve<'s>(schema: &'s Schema, names: &'s NamesRef<'s>) -> ReadResult<&'s Schema> {
     match schema {
         Schema::Ref { name } => {
             names.get(name).copied().ok_or_else(|| Error::custom(format!("the schema does not define {name}")))
@@ -185,32 +185,32 @@ fn resolve<'s>(schema: &'s Schema, names: &'s NamesRef<'s>) -> Outcome<&'s Schem
     }
 }
 
-fn has(record: &RecordSchema, attribute: &str) -> bool {
+fn has_attribute(record: &RecordSchema, attribute: &str) -> bool {
     record.attributes.get(attribute) == Some(&serde_json::Value::Bool(true))
 }
 
 #[cold]
-pub(super) fn ends() -> Error {
+pub(super) fn index_out_of_range() -> Error {
     Error::custom("the schema has no such branch, symbol or field")
 }
 
 macro_rules! numbers {
     ($($method:ident, $visit:ident, $is_long:literal, $expected:literal;)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-            visitor.$visit(self.chosen()?.number($is_long, $expected)?)
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+            visitor.$visit(self.select_branch()?.number($is_long, $expected)?)
         })*
     };
 }
 
 macro_rules! wide_numbers {
     ($($method:ident, $visit:ident, $type:ty, $name:literal;)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-            visitor.$visit(<$type>::from_le_bytes(self.chosen()?.wide($name)?))
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+            visitor.$visit(<$type>::from_le_bytes(self.select_branch()?.read_wide_integer($name)?))
         })*
     };
 }
 
-impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
+impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
     type Error = Error;
 
     numbers! {
@@ -229,8 +229,8 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
         deserialize_i128, visit_i128, i128, "org.apache.avro.rust.i128";
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        let mut this = self.chosen()?;
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+        let mut this = self.select_branch()?;
         match this.schema {
             Schema::Null => this.deserialize_unit(visitor),
             Schema::Boolean => this.deserialize_bool(visitor),
@@ -253,63 +253,65 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
             | Schema::Uuid(_)
             | Schema::Duration(_) => this.deserialize_byte_buf(visitor),
             Schema::Array(_) => this.deserialize_seq(visitor),
-            Schema::Record(record) if has(record, TUPLE) => this.deserialize_tuple(record.fields.len(), visitor),
+            Schema::Record(record) if has_attribute(record, TUPLE) => {
+                this.deserialize_tuple(record.fields.len(), visitor)
+            }
             Schema::Map(_) | Schema::Record(_) => this.deserialize_map(visitor),
             // Visit the symbol as a string, as in JSON. Callers of `deserialize_any`, such as flattened structs, cannot
             // accept an enum.
             Schema::Enum(symbols) => visitor.visit_str(this.symbol(symbols)?),
-            Schema::Union(_) | Schema::Ref { .. } => Err(this.unfit("a type")), // a union cannot contain a union
+            Schema::Union(_) | Schema::Ref { .. } => Err(this.type_mismatch("a type")), // a union cannot contain a union
         }
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        let mut this = self.chosen()?;
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+        let mut this = self.select_branch()?;
         match this.schema {
             Schema::Boolean => visitor.visit_bool(this.take(1)? == [1]),
-            _ => Err(this.unfit("a boolean")),
+            _ => Err(this.type_mismatch("a boolean")),
         }
     }
 
-    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        let mut this = self.chosen()?;
+    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+        let mut this = self.select_branch()?;
         match this.schema {
             Schema::Float => visitor.visit_f32(f32::from_le_bytes(this.array()?)),
-            _ => Err(this.unfit("a float")),
+            _ => Err(this.type_mismatch("a float")),
         }
     }
 
-    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        let mut this = self.chosen()?;
+    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+        let mut this = self.select_branch()?;
         match this.schema {
             Schema::Double => visitor.visit_f64(f64::from_le_bytes(this.array()?)),
-            _ => Err(this.unfit("a double")),
+            _ => Err(this.type_mismatch("a double")),
         }
     }
 
-    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
+    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         self.deserialize_string(visitor) // serde's char visitor accepts a one-character string
     }
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         self.deserialize_string(visitor)
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        let mut this = self.chosen()?;
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+        let mut this = self.select_branch()?;
         match this.schema {
             Schema::String | Schema::Uuid(UuidSchema::String) => {
-                visitor.visit_string(String::from_utf8(this.sized()?.to_vec()).map_err(Error::custom)?)
+                visitor.visit_string(String::from_utf8(this.read_length_prefixed()?.to_vec()).map_err(Error::custom)?)
             }
-            _ => Err(this.unfit("a string")),
+            _ => Err(this.type_mismatch("a string")),
         }
     }
 
-    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         self.deserialize_byte_buf(visitor)
     }
 
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        let mut this = self.chosen()?;
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+        let mut this = self.select_branch()?;
         let fixed = match this.schema {
             Schema::Bytes | Schema::BigDecimal | Schema::Uuid(UuidSchema::Bytes) => None,
             Schema::Decimal(decimal) => match &decimal.inner {
@@ -317,13 +319,13 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
                 InnerDecimalSchema::Fixed(fixed) => Some(fixed.size),
             },
             Schema::Fixed(fixed) | Schema::Uuid(UuidSchema::Fixed(fixed)) | Schema::Duration(fixed) => Some(fixed.size),
-            _ => return Err(this.unfit("bytes")),
+            _ => return Err(this.type_mismatch("bytes")),
         };
-        let bytes = if let Some(len) = fixed { this.take(len) } else { this.sized() };
+        let bytes = if let Some(len) = fixed { this.take(len) } else { this.read_length_prefixed() };
         visitor.visit_byte_buf(bytes?.to_vec())
     }
 
-    fn deserialize_option<V: Visitor<'de>>(mut self, visitor: V) -> Outcome<V::Value> {
+    fn deserialize_option<V: Visitor<'de>>(mut self, visitor: V) -> ReadResult<V::Value> {
         match self.schema {
             Schema::Union(union) if union.variants().len() == 2 && union.is_nullable() => match self.branch(union)? {
                 (_, Schema::Null) => visitor.visit_none(),
@@ -332,43 +334,43 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
                     visitor.visit_some(self)
                 }
             },
-            _ => Err(self.unfit("a union of null and one other type")),
+            _ => Err(self.type_mismatch("a union of null and one other type")),
         }
     }
 
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        let this = self.chosen()?;
-        if matches!(this.schema, Schema::Null) { visitor.visit_unit() } else { Err(this.unfit("null")) }
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+        let this = self.select_branch()?;
+        if matches!(this.schema, Schema::Null) { visitor.visit_unit() } else { Err(this.type_mismatch("null")) }
     }
 
-    fn deserialize_unit_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Outcome<V::Value> {
-        let this = self.chosen()?;
-        if this.record(name)?.fields.is_empty() { visitor.visit_unit() } else { Err(this.unfit("no fields")) }
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> ReadResult<V::Value> {
+        let this = self.select_branch()?;
+        if this.record(name)?.fields.is_empty() { visitor.visit_unit() } else { Err(this.type_mismatch("no fields")) }
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Outcome<V::Value> {
-        let mut this = self.chosen()?;
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> ReadResult<V::Value> {
+        let mut this = self.select_branch()?;
         match &this.record(name)?.fields[..] {
-            [field] => visitor.visit_newtype_struct(this.part(&field.schema)?),
-            _ => Err(this.unfit("one field")),
+            [field] => visitor.visit_newtype_struct(this.next_value(&field.schema)?),
+            _ => Err(this.type_mismatch("one field")),
         }
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        let this = self.chosen()?;
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+        let this = self.select_branch()?;
         match this.schema {
             Schema::Array(array) => visitor.visit_seq(this.blocks(&array.items)?),
-            _ => Err(this.unfit("an array")),
+            _ => Err(this.type_mismatch("an array")),
         }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Outcome<V::Value> {
-        let this = self.chosen()?;
+    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> ReadResult<V::Value> {
+        let this = self.select_branch()?;
         match this.schema {
             Schema::Null if len == 0 => visitor.visit_unit(),
-            _ if len == 1 => visitor.visit_seq(Parts::new(this, Of::Itself, 1)),
+            _ if len == 1 => visitor.visit_seq(CompoundAccess::new(this, CompoundKind::SingleValue, 1)),
             Schema::Record(record) if record.fields.len() == len => visitor.visit_seq(this.fields(record)),
-            _ => Err(this.unfit(&format!("a record of {len} fields"))),
+            _ => Err(this.type_mismatch(&format!("a record of {len} fields"))),
         }
     }
 
@@ -377,22 +379,22 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
         name: &'static str,
         len: usize,
         visitor: V,
-    ) -> Outcome<V::Value> {
-        let this = self.chosen()?;
+    ) -> ReadResult<V::Value> {
+        let this = self.select_branch()?;
         let record = this.record(name)?;
         if record.fields.len() == len {
             visitor.visit_seq(this.fields(record))
         } else {
-            Err(this.unfit(&format!("a record of {len} fields")))
+            Err(this.type_mismatch(&format!("a record of {len} fields")))
         }
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        let this = self.chosen()?;
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
+        let this = self.select_branch()?;
         match this.schema {
             Schema::Map(map) => visitor.visit_map(this.blocks(&map.types)?),
             Schema::Record(record) => visitor.visit_map(this.fields(record)), // a struct with flattened fields
-            _ => Err(this.unfit("a map")),
+            _ => Err(this.type_mismatch("a map")),
         }
     }
 
@@ -401,8 +403,8 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
         name: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Outcome<V::Value> {
-        let this = self.chosen()?;
+    ) -> ReadResult<V::Value> {
+        let this = self.select_branch()?;
         let record = this.record(name)?;
         visitor.visit_map(this.fields(record))
     }
@@ -412,7 +414,7 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Outcome<V::Value> {
+    ) -> ReadResult<V::Value> {
         match self.schema {
             Schema::Enum(symbols) => {
                 visitor.visit_enum(IntoDeserializer::<Error>::into_deserializer(self.symbol(symbols)?))
@@ -420,17 +422,17 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
             Schema::Union(union) => {
                 let (number, schema) = self.branch(union)?;
                 self.schema = schema;
-                visitor.visit_enum(Branch { number, value: self })
+                visitor.visit_enum(UnionBranch { number, value: self })
             }
-            _ => Err(self.unfit("an enum or a union")),
+            _ => Err(self.type_mismatch("an enum or a union")),
         }
     }
 
-    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         self.deserialize_string(visitor)
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         self.deserialize_any(visitor)
     }
 
@@ -440,40 +442,40 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
 }
 
 /// The branch of a union, read as the enum variant with the same index.
-struct Branch<'r, 'b, 's> {
+struct UnionBranch<'r, 'b, 's> {
     number: u32,
-    value: Reader<'r, 'b, 's>,
+    value: ValueReader<'r, 'b, 's>,
 }
 
-impl<'de, 'r, 'b, 's> EnumAccess<'de> for Branch<'r, 'b, 's> {
+impl<'de, 'r, 'b, 's> EnumAccess<'de> for UnionBranch<'r, 'b, 's> {
     type Error = Error;
-    type Variant = Reader<'r, 'b, 's>;
+    type Variant = ValueReader<'r, 'b, 's>;
 
-    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Outcome<(V::Value, Self::Variant)> {
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> ReadResult<(V::Value, Self::Variant)> {
         Ok((seed.deserialize(U32Deserializer::new(self.number))?, self.value))
     }
 }
 
-impl<'de> VariantAccess<'de> for Reader<'_, '_, '_> {
+impl<'de> VariantAccess<'de> for ValueReader<'_, '_, '_> {
     type Error = Error;
 
-    fn unit_variant(self) -> Outcome<()> {
+    fn unit_variant(self) -> ReadResult<()> {
         match self.schema {
             Schema::Null => Ok(()),
             Schema::Record(record) if record.fields.is_empty() => Ok(()),
-            _ => Err(self.unfit("null, or a record without fields")),
+            _ => Err(self.type_mismatch("null, or a record without fields")),
         }
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(mut self, seed: T) -> Outcome<T::Value> {
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(mut self, seed: T) -> ReadResult<T::Value> {
         seed.deserialize(self.field(self.schema)?)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Outcome<V::Value> {
+    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> ReadResult<V::Value> {
         self.deserialize_tuple(len, visitor)
     }
 
-    fn struct_variant<V: Visitor<'de>>(self, fields: &'static [&'static str], visitor: V) -> Outcome<V::Value> {
+    fn struct_variant<V: Visitor<'de>>(self, fields: &'static [&'static str], visitor: V) -> ReadResult<V::Value> {
         self.deserialize_struct("", fields, visitor)
     }
 }
@@ -544,7 +546,7 @@ mod tests {
                 }
                 let names = schema.names().unwrap();
                 let rest = &mut &bytes[..];
-                let reader = Reader::new(rest, schema.schema(), names.get_names(), false).unwrap();
+                let reader = ValueReader::new(rest, schema.schema(), names.get_names(), false).unwrap();
                 let theirs = GenericDatumReader::builder(schema.schema()).human_readable(false).build().unwrap();
                 let theirs = theirs.read_deser::<R>(&mut &bytes[..]).map_err(drop);
                 // Compare the debug output, because NaN is not equal to itself.

@@ -18,39 +18,39 @@ use super::schema::AvroSchema;
 /// The steps that convert a value from a writer schema to a reader schema.
 #[derive(Debug)]
 pub(super) struct Resolution {
-    pub(super) root: Step,
+    pub(super) root: ResolutionStep,
     /// The steps for record types. They are referenced by index, because records can be recursive.
-    pub(super) records: Vec<Fields>,
+    pub(super) records: Vec<RecordResolution>,
     /// The first incompatibility that affects only some of the values that the writer schema allows.
-    gap: Option<String>,
+    partial_incompatibility: Option<String>,
 }
 
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum ResolutionStep {
     /// Copy this many bytes.
-    Fixed(usize),
+    CopyBytes(usize),
     Boolean,
     /// Copy an `int` or a `long`, or promote it to a floating-point number.
-    Whole(Number),
+    Integer(NumberPromotion),
     FloatToDouble,
     /// Copy a length prefix and that many bytes.
-    Sized,
+    LengthPrefixed,
     /// Map each of the writer's symbols to the reader's index, or to an error.
     Enum(Vec<Result<i64, String>>),
-    Array(Box<Step>),
-    Map(Box<Step>),
+    Array(Box<ResolutionStep>),
+    Map(Box<ResolutionStep>),
     /// Apply the step for the branch that the writer's union holds.
-    Union(Vec<Step>),
+    Union(Vec<ResolutionStep>),
     /// Write the value as this branch of the reader's union.
-    Branch(i64, Box<Step>),
+    Branch(i64, Box<ResolutionStep>),
     /// Apply the record steps at this index of [`Resolution::records`].
     Record(usize),
     /// Fail with this reason, because the reader schema cannot represent the value.
-    Refused(String),
+    Incompatible(String),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Number {
+pub(super) enum NumberPromotion {
     Same,
     Float,
     Double,
@@ -58,16 +58,16 @@ pub(super) enum Number {
 
 /// The steps that convert the fields of a record.
 #[derive(Debug, Default)]
-pub(super) struct Fields {
+pub(super) struct RecordResolution {
     /// One step for each field in the writer's order, including fields that the reader lacks.
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<ResolutionStep>,
     /// The source of each field in the reader's order, or `None` if both schemas have the same fields in the same
     /// order.
-    pub(super) places: Option<Vec<Place>>,
+    pub(super) field_sources: Option<Vec<FieldSource>>,
 }
 
 #[derive(Debug)]
-pub(super) enum Place {
+pub(super) enum FieldSource {
     /// The writer's field with this index.
     Written(usize),
     /// The encoded default value from the reader schema.
@@ -87,64 +87,69 @@ impl Resolution {
     pub(super) fn new(writer: &AvroSchema, reader: &AvroSchema) -> Result<Self, String> {
         let undefined = |error: apache_avro::Error| error.to_string();
         let (written, read) = (writer.all_names().map_err(undefined)?, reader.all_names().map_err(undefined)?);
-        let mut comparison = Comparison {
-            written: written.get_names(),
-            read: read.get_names(),
+        let mut comparison = SchemaResolver {
+            writer_names: written.get_names(),
+            reader_names: read.get_names(),
             records: Vec::new(),
-            known: HashMap::new(),
-            gap: None,
+            record_indexes: HashMap::new(),
+            partial_incompatibility: None,
         };
-        let root = comparison.step(Side::Written.with(writer.schema()), Side::Read.with(reader.schema()))?;
-        Ok(Resolution { root, records: comparison.records, gap: comparison.gap })
+        let root =
+            comparison.step(SchemaSide::Writer.with(writer.schema()), SchemaSide::Reader.with(reader.schema()))?;
+        Ok(Resolution {
+            root,
+            records: comparison.records,
+            partial_incompatibility: comparison.partial_incompatibility,
+        })
     }
 
     /// Returns why some values that the writer schema allows cannot be read, or `None` if all can.
-    pub(super) fn gap(&self) -> Option<&str> {
-        self.gap.as_deref()
+    pub(super) fn partial_incompatibility(&self) -> Option<&str> {
+        self.partial_incompatibility.as_deref()
     }
 }
 
 /// The schema whose named types a reference refers to. A field that the reader ignores is resolved against itself, so
 /// both sides are then the writer's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Side {
-    Written,
-    Read,
+enum SchemaSide {
+    Writer,
+    Reader,
 }
 
 /// A schema, or a record type, with the side whose named types its references refer to.
-struct Sided<'s, T = Schema> {
+struct SchemaWithSide<'s, T = Schema> {
     schema: &'s T,
-    side: Side,
+    side: SchemaSide,
 }
 
 // Implemented by hand, because the derives would require `T: Copy`.
-impl<T> Clone for Sided<'_, T> {
+impl<T> Clone for SchemaWithSide<'_, T> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<T> Copy for Sided<'_, T> {}
+impl<T> Copy for SchemaWithSide<'_, T> {}
 
-impl Side {
-    fn with<T>(self, schema: &T) -> Sided<'_, T> {
-        Sided { schema, side: self }
+impl SchemaSide {
+    fn with<T>(self, schema: &T) -> SchemaWithSide<'_, T> {
+        SchemaWithSide { schema, side: self }
     }
 }
 
-struct Comparison<'s> {
-    written: &'s NamesRef<'s>,
-    read: &'s NamesRef<'s>,
-    records: Vec<Fields>,
+struct SchemaResolver<'s> {
+    writer_names: &'s NamesRef<'s>,
+    reader_names: &'s NamesRef<'s>,
+    records: Vec<RecordResolution>,
     /// The index in `records` of each pair of records that was or is being compared, keyed by their addresses.
-    known: HashMap<[*const RecordSchema; 2], usize>,
-    gap: Option<String>,
+    record_indexes: HashMap<[*const RecordSchema; 2], usize>,
+    partial_incompatibility: Option<String>,
 }
 
 /// The underlying type of a schema, without its logical type and with references resolved.
 #[derive(Clone, Copy)]
-enum Base<'s> {
+enum BaseType<'s> {
     Null,
     Boolean,
     Int,
@@ -161,105 +166,119 @@ enum Base<'s> {
     Record(&'s RecordSchema),
 }
 
-impl<'s> Comparison<'s> {
-    fn resolved(&self, Sided { schema, side }: Sided<'s>) -> Result<&'s Schema, String> {
-        let names = if side == Side::Written { self.written } else { self.read };
+impl<'s> SchemaResolver<'s> {
+    fn resolved(&self, SchemaWithSide { schema, side }: SchemaWithSide<'s>) -> Result<&'s Schema, String> {
+        let names = if side == SchemaSide::Writer { self.writer_names } else { self.reader_names };
         match schema {
             Schema::Ref { name } => names.get(name).copied().ok_or_else(|| format!("{name} is not defined")),
             schema => Ok(schema),
         }
     }
 
-    fn step(&mut self, writer: Sided<'s>, reader: Sided<'s>) -> Result<Step, String> {
-        let (written, read) = (self.resolved(writer)?, self.resolved(reader)?);
-        let (from, to) = (base(written), base(read));
-        if let Base::Union(union) = from {
+    fn step(&mut self, writer: SchemaWithSide<'s>, reader: SchemaWithSide<'s>) -> Result<ResolutionStep, String> {
+        let (writer_names, reader_names) = (self.resolved(writer)?, self.resolved(reader)?);
+        let (from, to) = (base(writer_names), base(reader_names));
+        if let BaseType::Union(union) = from {
             return self.union(union, writer.side, reader);
         }
-        if let Base::Union(union) = to {
+        if let BaseType::Union(union) = to {
             return self.branch(writer, union, reader.side);
         }
-        if let Some(difference) = difference_in_meaning(written, read) {
+        if let Some(difference) = logical_type_conflict(writer_names, reader_names) {
             return Err(difference);
         }
         Ok(match (from, to) {
-            (Base::Null, Base::Null) => Step::Fixed(0),
-            (Base::Boolean, Base::Boolean) => Step::Boolean,
-            (Base::Int, Base::Int | Base::Long) | (Base::Long, Base::Long) => Step::Whole(Number::Same),
-            (Base::Int | Base::Long, Base::Float) => Step::Whole(Number::Float),
-            (Base::Int | Base::Long, Base::Double) => Step::Whole(Number::Double),
-            (Base::Float, Base::Float) => Step::Fixed(size_of::<f32>()),
-            (Base::Float, Base::Double) => Step::FloatToDouble,
-            (Base::Double, Base::Double) => Step::Fixed(size_of::<f64>()),
-            (Base::Bytes | Base::String, Base::Bytes | Base::String) => Step::Sized,
-            (Base::Fixed(from), Base::Fixed(to)) => {
-                check_names(written, read)?;
+            (BaseType::Null, BaseType::Null) => ResolutionStep::CopyBytes(0),
+            (BaseType::Boolean, BaseType::Boolean) => ResolutionStep::Boolean,
+            (BaseType::Int, BaseType::Int | BaseType::Long) | (BaseType::Long, BaseType::Long) => {
+                ResolutionStep::Integer(NumberPromotion::Same)
+            }
+            (BaseType::Int | BaseType::Long, BaseType::Float) => ResolutionStep::Integer(NumberPromotion::Float),
+            (BaseType::Int | BaseType::Long, BaseType::Double) => ResolutionStep::Integer(NumberPromotion::Double),
+            (BaseType::Float, BaseType::Float) => ResolutionStep::CopyBytes(size_of::<f32>()),
+            (BaseType::Float, BaseType::Double) => ResolutionStep::FloatToDouble,
+            (BaseType::Double, BaseType::Double) => ResolutionStep::CopyBytes(size_of::<f64>()),
+            (BaseType::Bytes | BaseType::String, BaseType::Bytes | BaseType::String) => ResolutionStep::LengthPrefixed,
+            (BaseType::Fixed(from), BaseType::Fixed(to)) => {
+                check_names(writer_names, reader_names)?;
                 if from.size != to.size {
                     return Err(format!("{} has {} bytes, and {} are expected", from.name, from.size, to.size));
                 }
-                Step::Fixed(from.size)
+                ResolutionStep::CopyBytes(from.size)
             }
-            (Base::Enum(from), Base::Enum(to)) => {
-                check_names(written, read)?;
+            (BaseType::Enum(from), BaseType::Enum(to)) => {
+                check_names(writer_names, reader_names)?;
                 self.symbols(from, to)
             }
-            (Base::Array(from), Base::Array(to)) => Step::Array(
-                self.step(writer.side.with(from), reader.side.with(to)).map_err(within("an element"))?.into(),
+            (BaseType::Array(from), BaseType::Array(to)) => ResolutionStep::Array(
+                self.step(writer.side.with(from), reader.side.with(to)).map_err(prefix_error("an element"))?.into(),
             ),
-            (Base::Map(from), Base::Map(to)) => Step::Map(
-                self.step(writer.side.with(from), reader.side.with(to)).map_err(within("a value of a map"))?.into(),
+            (BaseType::Map(from), BaseType::Map(to)) => ResolutionStep::Map(
+                self.step(writer.side.with(from), reader.side.with(to))
+                    .map_err(prefix_error("a value of a map"))?
+                    .into(),
             ),
-            (Base::Record(from), Base::Record(to)) => {
-                check_names(written, read)?;
+            (BaseType::Record(from), BaseType::Record(to)) => {
+                check_names(writer_names, reader_names)?;
                 self.record(writer.side.with(from), reader.side.with(to))?
             }
-            _ => return Err(format!("{written} was written, and {read} is expected")),
+            _ => return Err(format!("{writer_names} was written, and {reader_names} is expected")),
         })
     }
 
     /// Resolves each branch of the writer's union. It fails only if no branch can be read.
-    fn union(&mut self, union: &'s UnionSchema, side: Side, reader: Sided<'s>) -> Result<Step, String> {
-        let (mut steps, mut refused) = (Vec::new(), None);
+    fn union(
+        &mut self,
+        union: &'s UnionSchema,
+        side: SchemaSide,
+        reader: SchemaWithSide<'s>,
+    ) -> Result<ResolutionStep, String> {
+        let (mut steps, mut first_error) = (Vec::new(), None);
         for variant in union.variants() {
             steps.push(self.step(side.with(variant), reader).unwrap_or_else(|reason| {
-                refused.get_or_insert_with(|| reason.clone());
-                Step::Refused(reason)
+                first_error.get_or_insert_with(|| reason.clone());
+                ResolutionStep::Incompatible(reason)
             }));
         }
-        match refused {
-            Some(reason) if steps.iter().all(|step| matches!(step, Step::Refused(_))) => Err(reason),
-            refused => {
-                self.gap = self.gap.take().or(refused);
-                Ok(Step::Union(steps))
+        match first_error {
+            Some(reason) if steps.iter().all(|step| matches!(step, ResolutionStep::Incompatible(_))) => Err(reason),
+            first_error => {
+                self.partial_incompatibility = self.partial_incompatibility.take().or(first_error);
+                Ok(ResolutionStep::Union(steps))
             }
         }
     }
 
     /// Chooses the branch of the reader's union for a value: the branch with the same type and name, or else the first
     /// that matches.
-    fn branch(&mut self, writer: Sided<'s>, union: &'s UnionSchema, side: Side) -> Result<Step, String> {
-        let written = self.resolved(writer)?;
+    fn branch(
+        &mut self,
+        writer: SchemaWithSide<'s>,
+        union: &'s UnionSchema,
+        side: SchemaSide,
+    ) -> Result<ResolutionStep, String> {
+        let writer_names = self.resolved(writer)?;
         let mut order = Vec::new();
         for (index, variant) in union.variants().iter().enumerate() {
-            let read = self.resolved(side.with(variant))?;
-            let same_type = discriminant(&base(written)) == discriminant(&base(read));
-            let same_name = written.name() == read.name();
+            let reader_names = self.resolved(side.with(variant))?;
+            let same_type = discriminant(&base(writer_names)) == discriminant(&base(reader_names));
+            let same_name = writer_names.name() == reader_names.name();
             order.push((!(same_type && same_name), !same_type, index, variant));
         }
         order.sort_by_key(|(other_name, other_type, index, _)| (*other_name, *other_type, *index));
         let mut reasons = Vec::new();
         for (.., index, variant) in order {
-            let gap = self.gap.clone();
+            let partial_incompatibility = self.partial_incompatibility.clone();
             match self.step(writer, side.with(variant)) {
-                Ok(step) => return Ok(Step::Branch(i64::try_from(index).unwrap_or_default(), step.into())),
+                Ok(step) => return Ok(ResolutionStep::Branch(i64::try_from(index).unwrap_or_default(), step.into())),
                 Err(reason) => reasons.push(reason),
             }
-            self.gap = gap;
+            self.partial_incompatibility = partial_incompatibility;
         }
         Err(reasons.into_iter().next().unwrap_or_else(|| "the reader's union has no branches".to_owned()))
     }
 
-    fn symbols(&mut self, from: &EnumSchema, to: &EnumSchema) -> Step {
+    fn symbols(&mut self, from: &EnumSchema, to: &EnumSchema) -> ResolutionStep {
         let number = |symbol: &String| to.symbols.iter().position(|other| other == symbol);
         let default = to.default.as_ref().and_then(number);
         let numbers = from.symbols.iter().map(|symbol| match number(symbol).or(default) {
@@ -267,23 +286,31 @@ impl<'s> Comparison<'s> {
             None => Err(format!("{symbol} is not a symbol of {}", to.name)),
         });
         let numbers: Vec<_> = numbers.collect();
-        self.gap = self.gap.take().or_else(|| numbers.iter().find_map(|number| number.clone().err()));
-        Step::Enum(numbers)
+        self.partial_incompatibility =
+            self.partial_incompatibility.take().or_else(|| numbers.iter().find_map(|number| number.clone().err()));
+        ResolutionStep::Enum(numbers)
     }
 
-    fn record(&mut self, writer: Sided<'s, RecordSchema>, reader: Sided<'s, RecordSchema>) -> Result<Step, String> {
+    fn record(
+        &mut self,
+        writer: SchemaWithSide<'s, RecordSchema>,
+        reader: SchemaWithSide<'s, RecordSchema>,
+    ) -> Result<ResolutionStep, String> {
         let (from, to) = (writer.schema, reader.schema);
         let pair = [from_ref(from), from_ref(to)];
-        if let Some(known) = self.known.get(&pair) {
-            return Ok(Step::Record(*known)); // also while its fields are being compared
+        if let Some(record_indexes) = self.record_indexes.get(&pair) {
+            return Ok(ResolutionStep::Record(*record_indexes)); // also while its fields are being compared
         }
         let index = self.records.len();
-        self.known.insert(pair, index);
-        self.records.push(Fields::default());
+        self.record_indexes.insert(pair, index);
+        self.records.push(RecordResolution::default());
         let (fields, outcome) = match self.fields(writer, reader) {
-            Ok(fields) => (fields, Ok(Step::Record(index))),
+            Ok(fields) => (fields, Ok(ResolutionStep::Record(index))),
             // Nested records that were already resolved may refer to this index, so it must hold a failing step.
-            Err(reason) => (Fields { steps: vec![Step::Refused(reason.clone())], places: None }, Err(reason)),
+            Err(reason) => (
+                RecordResolution { steps: vec![ResolutionStep::Incompatible(reason.clone())], field_sources: None },
+                Err(reason),
+            ),
         };
         if let Some(place) = self.records.get_mut(index) {
             *place = fields;
@@ -291,20 +318,26 @@ impl<'s> Comparison<'s> {
         outcome
     }
 
-    fn fields(&mut self, writer: Sided<'s, RecordSchema>, reader: Sided<'s, RecordSchema>) -> Result<Fields, String> {
-        let Sided { schema: from, side: written } = writer;
-        let Sided { schema: to, side: read } = reader;
+    fn fields(
+        &mut self,
+        writer: SchemaWithSide<'s, RecordSchema>,
+        reader: SchemaWithSide<'s, RecordSchema>,
+    ) -> Result<RecordResolution, String> {
+        let SchemaWithSide { schema: from, side: writer_names } = writer;
+        let SchemaWithSide { schema: to, side: reader_names } = reader;
         // Find the writer's field by name or alias. Names and aliases are unique within a schema.
         let named = |name: &String| from.fields.iter().position(|field| field.name == *name);
         let source = |field: &RecordField| named(&field.name).or_else(|| field.aliases.iter().find_map(named));
         let sources: Vec<_> = to.fields.iter().map(source).collect();
-        let mut places = Vec::new();
+        let mut field_sources = Vec::new();
         for (field, source) in to.fields.iter().zip(&sources) {
-            places.push(match (source, &field.default) {
-                (Some(source), _) => Place::Written(*source),
+            field_sources.push(match (source, &field.default) {
+                (Some(source), _) => FieldSource::Written(*source),
                 (None, Some(default)) => {
-                    let names = if read == Side::Written { self.written } else { self.read };
-                    Place::Default(default_bytes(&field.schema, names, default).map_err(within(&field.name))?)
+                    let names = if reader_names == SchemaSide::Writer { self.writer_names } else { self.reader_names };
+                    FieldSource::Default(
+                        default_bytes(&field.schema, names, default).map_err(prefix_error(&field.name))?,
+                    )
                 }
                 (None, None) => {
                     return Err(format!(
@@ -317,21 +350,21 @@ impl<'s> Comparison<'s> {
         let mut steps = Vec::new();
         for (number, field) in from.fields.iter().enumerate() {
             let target = sources.iter().position(|source| *source == Some(number));
-            let reader = target.and_then(|target| to.fields.get(target)).map(|field| read.with(&field.schema));
-            let writer = written.with(&field.schema);
-            steps.push(self.step(writer, reader.unwrap_or(writer)).map_err(within(&field.name))?);
+            let reader = target.and_then(|target| to.fields.get(target)).map(|field| reader_names.with(&field.schema));
+            let writer = writer_names.with(&field.schema);
+            steps.push(self.step(writer, reader.unwrap_or(writer)).map_err(prefix_error(&field.name))?);
         }
         let in_order = sources.len() == from.fields.len()
             && sources.iter().enumerate().all(|(number, source)| *source == Some(number));
-        Ok(Fields { steps, places: (!in_order).then_some(places) })
+        Ok(RecordResolution { steps, field_sources: (!in_order).then_some(field_sources) })
     }
 }
 
-fn base(schema: &Schema) -> Base<'_> {
+fn base(schema: &Schema) -> BaseType<'_> {
     match schema {
-        Schema::Null | Schema::Ref { .. } => Base::Null, // references are already resolved
-        Schema::Boolean => Base::Boolean,
-        Schema::Int | Schema::Date | Schema::TimeMillis => Base::Int,
+        Schema::Null | Schema::Ref { .. } => BaseType::Null, // references are already resolved
+        Schema::Boolean => BaseType::Boolean,
+        Schema::Int | Schema::Date | Schema::TimeMillis => BaseType::Int,
         Schema::Long
         | Schema::TimeMicros
         | Schema::TimestampMillis
@@ -339,26 +372,28 @@ fn base(schema: &Schema) -> Base<'_> {
         | Schema::TimestampNanos
         | Schema::LocalTimestampMillis
         | Schema::LocalTimestampMicros
-        | Schema::LocalTimestampNanos => Base::Long,
-        Schema::Float => Base::Float,
-        Schema::Double => Base::Double,
-        Schema::Bytes | Schema::BigDecimal | Schema::Uuid(UuidSchema::Bytes) => Base::Bytes,
-        Schema::String | Schema::Uuid(UuidSchema::String) => Base::String,
+        | Schema::LocalTimestampNanos => BaseType::Long,
+        Schema::Float => BaseType::Float,
+        Schema::Double => BaseType::Double,
+        Schema::Bytes | Schema::BigDecimal | Schema::Uuid(UuidSchema::Bytes) => BaseType::Bytes,
+        Schema::String | Schema::Uuid(UuidSchema::String) => BaseType::String,
         Schema::Decimal(decimal) => match &decimal.inner {
-            InnerDecimalSchema::Bytes => Base::Bytes,
-            InnerDecimalSchema::Fixed(fixed) => Base::Fixed(fixed),
+            InnerDecimalSchema::Bytes => BaseType::Bytes,
+            InnerDecimalSchema::Fixed(fixed) => BaseType::Fixed(fixed),
         },
-        Schema::Fixed(fixed) | Schema::Duration(fixed) | Schema::Uuid(UuidSchema::Fixed(fixed)) => Base::Fixed(fixed),
-        Schema::Enum(schema) => Base::Enum(schema),
-        Schema::Array(array) => Base::Array(&array.items),
-        Schema::Map(map) => Base::Map(&map.types),
-        Schema::Union(union) => Base::Union(union),
-        Schema::Record(record) => Base::Record(record),
+        Schema::Fixed(fixed) | Schema::Duration(fixed) | Schema::Uuid(UuidSchema::Fixed(fixed)) => {
+            BaseType::Fixed(fixed)
+        }
+        Schema::Enum(schema) => BaseType::Enum(schema),
+        Schema::Array(array) => BaseType::Array(&array.items),
+        Schema::Map(map) => BaseType::Map(&map.types),
+        Schema::Union(union) => BaseType::Union(union),
+        Schema::Record(record) => BaseType::Record(record),
     }
 }
 
 /// Returns a reason if the logical types differ so that the same bytes would mean a different time or number.
-fn difference_in_meaning(written: &Schema, read: &Schema) -> Option<String> {
+fn logical_type_conflict(written: &Schema, read: &Schema) -> Option<String> {
     if let (Schema::Decimal(from), Schema::Decimal(to)) = (written, read) {
         let fits = from.scale == to.scale && from.precision <= to.precision;
         let numbers = |decimal: &apache_avro::schema::DecimalSchema| {
@@ -401,8 +436,8 @@ fn check_names(written: &Schema, read: &Schema) -> Result<(), String> {
     }
 }
 
-fn within(place: &str) -> impl FnOnce(String) -> String {
-    move |reason| format!("{place}: {reason}")
+fn prefix_error(context: &str) -> impl FnOnce(String) -> String {
+    move |reason| format!("{context}: {reason}")
 }
 
 #[cfg(test)]
@@ -420,7 +455,7 @@ mod tests {
 
     /// Asserts that `value`, written with the schema `writer`, is read as `expected` with the schema `reader`.
     #[track_caller]
-    fn reads(writer: &str, value: &str, reader: &str, expected: &str) {
+    fn assert_resolves(writer: &str, value: &str, reader: &str, expected: &str) {
         let (writer, reader) = (parse(writer), parse(reader));
         let resolution = Resolution::new(&writer, &reader).unwrap();
         let written = bytes(&writer, value);
@@ -429,9 +464,9 @@ mod tests {
 
     /// Returns why no value, or some values, of the schema `writer` cannot be read with the schema `reader`.
     #[track_caller]
-    fn refuses(writer: &str, reader: &str) -> String {
+    fn resolution_error(writer: &str, reader: &str) -> String {
         match Resolution::new(&parse(writer), &parse(reader)) {
-            Ok(resolution) => resolution.gap().unwrap().to_owned(),
+            Ok(resolution) => resolution.partial_incompatibility().unwrap().to_owned(),
             Err(reason) => reason,
         }
     }
@@ -449,14 +484,14 @@ mod tests {
         let (a, b) = (field("a", "\"int\""), field("b", "\"string\""));
         let written = record(&format!("{a}, {b}"));
         let value = r#"{"a": 1, "b": "x"}"#;
-        reads(&written, value, &record(&format!("{b}, {a}")), value);
-        reads(&written, value, &record(&a), r#"{"a": 1}"#);
-        reads(&written, value, &record(&b), r#"{"b": "x"}"#);
-        reads(&written, value, &record(""), "{}");
+        assert_resolves(&written, value, &record(&format!("{b}, {a}")), value);
+        assert_resolves(&written, value, &record(&a), r#"{"a": 1}"#);
+        assert_resolves(&written, value, &record(&b), r#"{"b": "x"}"#);
+        assert_resolves(&written, value, &record(""), "{}");
         let more = r#"{"name": "c", "type": ["null", "long"], "default": null}"#;
-        reads(&written, value, &record(&format!("{b}, {more}, {a}")), r#"{"a": 1, "b": "x", "c": null}"#);
-        assert!(refuses(&written, &record(&field("c", "\"int\""))).contains("no field c"));
-        assert!(refuses(&written, &record(&field("b", "\"int\""))).starts_with("b: "));
+        assert_resolves(&written, value, &record(&format!("{b}, {more}, {a}")), r#"{"a": 1, "b": "x", "c": null}"#);
+        assert!(resolution_error(&written, &record(&field("c", "\"int\""))).contains("no field c"));
+        assert!(resolution_error(&written, &record(&field("b", "\"int\""))).starts_with("b: "));
     }
 
     #[test]
@@ -466,17 +501,17 @@ mod tests {
             format!(r#"{{"name": "{name}", "aliases": ["{alias}"], "type": "int", "default": 0}}"#)
         };
         let value = r#"{"a": 1, "b": 2}"#;
-        reads(&written, value, &record(&renamed("c", "b")), r#"{"c": 2}"#);
-        reads(
+        assert_resolves(&written, value, &record(&renamed("c", "b")), r#"{"c": 2}"#);
+        assert_resolves(
             &written,
             value,
             &record(&format!("{}, {}", renamed("c", "z"), renamed("b", "y"))),
             r#"{"c": 0, "b": 2}"#,
         );
         let other = |aliases: &str| record(&field("a", "\"int\"")).replace("\"R\"", &format!("\"Other\"{aliases}"));
-        reads(&written, value, &other(r#", "aliases": ["R"]"#), r#"{"a": 1}"#);
-        assert!(refuses(&written, &other("")).contains("no such alias"));
-        reads(
+        assert_resolves(&written, value, &other(r#", "aliases": ["R"]"#), r#"{"a": 1}"#);
+        assert!(resolution_error(&written, &other("")).contains("no such alias"));
+        assert_resolves(
             &written,
             value,
             &record(&field("a", "\"int\"")).replace("\"R\"", "\"R\", \"namespace\": \"n\""),
@@ -495,37 +530,42 @@ mod tests {
             for to in ["int", "long", "float", "double"] {
                 let (from, to_schema) = (format!("\"{from}\""), format!("\"{to}\""));
                 if wider.contains(&to) {
-                    reads(&from, "-70", &to_schema, "-70");
+                    assert_resolves(&from, "-70", &to_schema, "-70");
                 } else {
-                    refuses(&from, &to_schema);
+                    resolution_error(&from, &to_schema);
                 }
             }
         }
-        reads("\"string\"", "\"text\"", "\"bytes\"", "\"text\"");
-        reads("\"bytes\"", "\"text\"", "\"string\"", "\"text\"");
-        refuses("\"string\"", "\"int\"");
-        reads(r#"{"type": "array", "items": "int"}"#, "[1, 2]", r#"{"type": "array", "items": "double"}"#, "[1, 2]");
-        reads(
+        assert_resolves("\"string\"", "\"text\"", "\"bytes\"", "\"text\"");
+        assert_resolves("\"bytes\"", "\"text\"", "\"string\"", "\"text\"");
+        resolution_error("\"string\"", "\"int\"");
+        assert_resolves(
+            r#"{"type": "array", "items": "int"}"#,
+            "[1, 2]",
+            r#"{"type": "array", "items": "double"}"#,
+            "[1, 2]",
+        );
+        assert_resolves(
             r#"{"type": "map", "values": "int"}"#,
             r#"{"a": 1}"#,
             r#"{"type": "map", "values": "long"}"#,
             r#"{"a": 1}"#,
         );
-        reads(r#"{"type": "map", "values": "int"}"#, "{}", r#"{"type": "map", "values": "long"}"#, "{}");
+        assert_resolves(r#"{"type": "map", "values": "int"}"#, "{}", r#"{"type": "map", "values": "long"}"#, "{}");
     }
 
     #[test]
     fn unions_are_resolved_by_the_branch_that_was_written() {
-        reads("\"int\"", "1", r#"["null", "int"]"#, "1");
-        reads(r#"["null", "int"]"#, "1", r#"["int", "null"]"#, "1");
-        reads(r#"["null", "int"]"#, "null", r#"["int", "null"]"#, "null");
-        reads(r#"["null", "int"]"#, "1", r#"["string", "double", "null"]"#, "1");
+        assert_resolves("\"int\"", "1", r#"["null", "int"]"#, "1");
+        assert_resolves(r#"["null", "int"]"#, "1", r#"["int", "null"]"#, "1");
+        assert_resolves(r#"["null", "int"]"#, "null", r#"["int", "null"]"#, "null");
+        assert_resolves(r#"["null", "int"]"#, "1", r#"["string", "double", "null"]"#, "1");
         let text = parse(r#"["int", "string"]"#);
         let resolution = Resolution::new(&text, &parse("\"long\"")).unwrap();
         assert_eq!(resolution.translate(&bytes(&text, "1")).unwrap(), bytes(&parse("\"long\""), "1"));
         assert!(resolution.translate(&bytes(&text, "\"a\"")).unwrap_err().to_string().contains("String was written"));
-        assert!(resolution.gap().is_some());
-        refuses(r#"["null", "string"]"#, "\"long\"");
+        assert!(resolution.partial_incompatibility().is_some());
+        resolution_error(r#"["null", "string"]"#, "\"long\"");
         // The branch with the same type wins, even if a wider type comes first.
         let (int, union) = (parse("\"int\""), parse(r#"["double", "int"]"#));
         assert_eq!(*Resolution::new(&int, &union).unwrap().translate(&[2]).unwrap(), [2, 2]);
@@ -535,46 +575,46 @@ mod tests {
     fn enum_symbols_match_by_name_and_fixed_sizes_must_be_equal() {
         let symbols = |symbols: &str| format!(r#"{{"type": "enum", "name": "E", "symbols": [{symbols}]}}"#);
         let (ab, ca) = (symbols(r#""a", "b""#), symbols(r#""c", "a""#));
-        reads(&ab, "\"a\"", &ca, "\"a\"");
-        assert!(refuses(&ab, &ca).contains("b is not a symbol of E"));
+        assert_resolves(&ab, "\"a\"", &ca, "\"a\"");
+        assert!(resolution_error(&ab, &ca).contains("b is not a symbol of E"));
         let with_default = ca.replace("\"symbols\"", "\"default\": \"c\", \"symbols\"");
-        reads(&ab, "\"b\"", &with_default, "\"c\"");
+        assert_resolves(&ab, "\"b\"", &with_default, "\"c\"");
         let fixed = |size| format!(r#"{{"type": "fixed", "name": "F", "size": {size}}}"#);
-        reads(&fixed(2), "\"ab\"", &fixed(2), "\"ab\"");
-        assert!(refuses(&fixed(2), &fixed(3)).contains("has 2 bytes, and 3"));
+        assert_resolves(&fixed(2), "\"ab\"", &fixed(2), "\"ab\"");
+        assert!(resolution_error(&fixed(2), &fixed(3)).contains("has 2 bytes, and 3"));
     }
 
     #[test]
     fn different_logical_types_are_rejected() {
         let logical = |base: &str, name: &str| format!(r#"{{"type": "{base}", "logicalType": "{name}"}}"#);
         let (millis, micros) = (logical("long", "timestamp-millis"), logical("long", "timestamp-micros"));
-        assert!(refuses(&millis, &micros).contains("TimestampMillis was written"));
-        refuses(&logical("int", "date"), &logical("int", "time-millis"));
-        reads(&millis, "5", "\"long\"", "5");
-        reads("\"int\"", "5", &millis, "5");
-        reads(&logical("string", "uuid"), "\"x\"", "\"string\"", "\"x\"");
+        assert!(resolution_error(&millis, &micros).contains("TimestampMillis was written"));
+        resolution_error(&logical("int", "date"), &logical("int", "time-millis"));
+        assert_resolves(&millis, "5", "\"long\"", "5");
+        assert_resolves("\"int\"", "5", &millis, "5");
+        assert_resolves(&logical("string", "uuid"), "\"x\"", "\"string\"", "\"x\"");
         let decimal = |precision, scale| {
             format!(r#"{{"type": "bytes", "logicalType": "decimal", "precision": {precision}, "scale": {scale}}}"#)
         };
-        reads(&decimal(4, 2), "\"a\"", &decimal(6, 2), "\"a\"");
-        assert!(refuses(&decimal(4, 2), &decimal(4, 3)).contains("precision 4 and scale 3"));
-        refuses(&decimal(6, 2), &decimal(4, 2));
+        assert_resolves(&decimal(4, 2), "\"a\"", &decimal(6, 2), "\"a\"");
+        assert!(resolution_error(&decimal(4, 2), &decimal(4, 3)).contains("precision 4 and scale 3"));
+        resolution_error(&decimal(6, 2), &decimal(4, 2));
     }
 
     #[test]
     fn recursive_records_are_resolved_with_a_depth_limit() {
         let list = |value: &str| record(&format!("{}, {value}", field("next", r#"["null", "R"]"#)));
         let (ints, longs, texts) = (field("v", "\"int\""), field("v", "\"long\""), field("v", "\"string\""));
-        reads(
+        assert_resolves(
             &list(&ints),
             r#"{"next": {"next": null, "v": 2}, "v": 1}"#,
             &list(&longs),
             r#"{"next": {"next": null, "v": 2}, "v": 1}"#,
         );
-        assert!(refuses(&list(&texts), &list(&longs)).starts_with("v: "));
+        assert!(resolution_error(&list(&texts), &list(&longs)).starts_with("v: "));
         // A nested reference to an unreadable record stays unreadable, even in a union with another branch.
         let (writer, reader) = (parse(&list(&texts)), parse(&format!("[{}, \"null\"]", list(&longs))));
-        refuses(writer.text(), reader.text());
+        resolution_error(writer.text(), reader.text());
         let deep = bytes(&parse(&list(&ints)), r#"{"next": null, "v": 1}"#);
         let deep = [vec![2; 1_000_000], deep].concat();
         let same = Resolution::new(&parse(&list(&ints)), &parse(&list(&ints))).unwrap();

@@ -8,23 +8,23 @@ use crate::sync::Arc;
 use crate::types::RecordPart;
 
 /// The maximum number of characters of a schema in an error message.
-const SHOWN_MAX: usize = 500;
+const ERROR_TEXT_MAX: usize = 500;
 
 /// The first byte of a schema id that holds a 16-byte digest.
-const DIGEST: u8 = 1;
+const ID_KIND_DIGEST: u8 = 1;
 
 /// The first byte of a schema id that holds a four-byte registry id.
-const NUMBER: u8 = 0;
+const ID_KIND_REGISTRY: u8 = 0;
 
 /// The length of the registry prefix before a value.
 const PREFIX_LEN: usize = 5;
 
 /// A parsed schema, which is cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct AvroSchema(Arc<Parsed>);
+pub(super) struct AvroSchema(Arc<ParsedSchema>);
 
 #[derive(Debug)]
-struct Parsed {
+struct ParsedSchema {
     schema: Schema,
     references: References,
     text: Arc<str>,
@@ -36,12 +36,12 @@ pub(super) type SchemaId = Arc<[u8]>;
 
 /// Returns the value prefix for the registry id `number`.
 pub(super) fn prefix(number: i32) -> SchemaId {
-    [&[NUMBER][..], &number.to_be_bytes()].concat().into()
+    [&[ID_KIND_REGISTRY][..], &number.to_be_bytes()].concat().into()
 }
 
 /// Splits `bytes` into the registry prefix and the value.
 pub(super) fn split_prefix(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    bytes.split_at_checked(PREFIX_LEN).filter(|(id, _)| id.first() == Some(&NUMBER))
+    bytes.split_at_checked(PREFIX_LEN).filter(|(id, _)| id.first() == Some(&ID_KIND_REGISTRY))
 }
 
 /// Returns the name of the header that holds the schema id of a key or a value.
@@ -58,8 +58,8 @@ impl AvroSchema {
         let text = without_spaces(text);
         // A registry computes the same id for the same text.
         let digest = Md5::digest(text.as_bytes());
-        let id = [&[DIGEST][..], &digest[..]].concat().into();
-        Ok(AvroSchema(Arc::new(Parsed { references: References::of(&schema), schema, text: text.into(), id })))
+        let id = [&[ID_KIND_DIGEST][..], &digest[..]].concat().into();
+        Ok(AvroSchema(Arc::new(ParsedSchema { references: References::of(&schema), schema, text: text.into(), id })))
     }
 
     pub(super) fn schema(&self) -> &Schema {
@@ -72,12 +72,12 @@ impl AvroSchema {
     }
 
     /// Returns the schema's text, truncated for use in error messages.
-    pub(super) fn shown(&self) -> String {
-        let mut shown: String = self.text().chars().take(SHOWN_MAX).collect();
-        if shown.len() < self.text().len() {
-            shown.push('…');
+    pub(super) fn truncated_text(&self) -> String {
+        let mut truncated_text: String = self.text().chars().take(ERROR_TEXT_MAX).collect();
+        if truncated_text.len() < self.text().len() {
+            truncated_text.push('…');
         }
-        shown
+        truncated_text
     }
 
     /// Returns the id that record headers carry. It depends only on the schema's text.
@@ -92,7 +92,7 @@ impl AvroSchema {
 
     /// Returns whether this schema is a later version of `earlier`, that is, whether it has `earlier`'s name as its
     /// name or as an alias.
-    pub(super) fn follows(&self, earlier: &AvroSchema) -> bool {
+    pub(super) fn is_later_version_of(&self, earlier: &AvroSchema) -> bool {
         let Some(earlier) = earlier.schema().name() else { return false };
         let aliases = self.schema().aliases().into_iter().flatten();
         self.schema().name() == Some(earlier)
@@ -100,7 +100,7 @@ impl AvroSchema {
     }
 
     /// Returns whether the schema has a recursive record.
-    pub(super) fn contains_itself(&self) -> bool {
+    pub(super) fn is_recursive(&self) -> bool {
         self.0.references == References::ToItself
     }
 

@@ -7,7 +7,7 @@ use apache_avro::writer::datum::GenericDatumWriter;
 use serde::Serialize;
 
 use super::compatibility::SchemaCompatibility;
-use super::form::Form;
+use super::form::RepresentationHint;
 use super::schema::{AvroSchema, SchemaId, header_name, prefix};
 use crate::serialization::{AddedHeaders, Schemas, Serializer, SerializerError};
 use crate::sync::{Arc, OnceLock};
@@ -49,21 +49,21 @@ pub struct AvroSerializer {
     schema: AvroSchema,
     compatibility: SchemaCompatibility,
     prefix: Option<SchemaId>,
-    home: Option<Home>,
-    form: Form,
+    registration: Option<SchemaRegistration>,
+    form: RepresentationHint,
 }
 
 /// The schema store, the header for the schema id, and whether the schema is already stored.
 #[derive(Clone, Debug)]
-struct Home {
+struct SchemaRegistration {
     schemas: Arc<dyn Schemas>,
     header: &'static str,
-    is_kept: OnceLock<()>,
+    is_stored: OnceLock<()>,
 }
 
 /// A panic cannot leave inconsistent state, because the schema is either stored or not.
-impl UnwindSafe for Home {}
-impl RefUnwindSafe for Home {}
+impl UnwindSafe for SchemaRegistration {}
+impl RefUnwindSafe for SchemaRegistration {}
 
 impl AvroSerializer {
     /// Creates a serializer with the writer schema `schema`, given as JSON.
@@ -77,8 +77,8 @@ impl AvroSerializer {
             schema,
             compatibility: SchemaCompatibility::default(),
             prefix: None,
-            home: None,
-            form: Form::default(),
+            registration: None,
+            form: RepresentationHint::default(),
         })
     }
 
@@ -102,11 +102,11 @@ impl AvroSerializer {
     }
 
     /// Stores the schema, so that readers can find it. After a failure, the next record retries.
-    fn keep_schema(&self, home: &Home) -> Result<(), SerializerError> {
-        if home.is_kept.get().is_none() {
+    fn store_schema(&self, registration: &SchemaRegistration) -> Result<(), SerializerError> {
+        if registration.is_stored.get().is_none() {
             let allow = |earlier: &[Arc<str>]| self.compatibility.check(&self.schema, earlier);
-            home.schemas.add(self.id(), self.schema.text(), &allow)?;
-            let _ = home.is_kept.set(());
+            registration.schemas.add(self.id(), self.schema.text(), &allow)?;
+            let _ = registration.is_stored.set(());
         }
         Ok(())
     }
@@ -120,13 +120,13 @@ impl<T: Serialize + ?Sized> Serializer<T> for AvroSerializer {
         value: &T,
         out: &mut Vec<u8>,
     ) -> Result<(), SerializerError> {
-        if let Some(home) = &self.home {
-            self.keep_schema(home)?;
+        if let Some(registration) = &self.registration {
+            self.store_schema(registration)?;
         }
-        match (&self.prefix, &self.home) {
+        match (&self.prefix, &self.registration) {
             (Some(prefix), _) => out.extend_from_slice(prefix),
-            (None, Some(home)) => {
-                let header = (home.header, Some(&**self.id()));
+            (None, Some(registration)) => {
+                let header = (registration.header, Some(&**self.id()));
                 if !headers.iter().any(|other| other == header) {
                     headers.add(header.0, header.1); // only once for all elements of a list
                 }
@@ -135,24 +135,28 @@ impl<T: Serialize + ?Sized> Serializer<T> for AvroSerializer {
         }
         let schema = self.schema.schema();
         let start = out.len();
-        let written = self.form.fit(|is_text| {
+        let written = self.form.try_both(|is_text| {
             out.truncate(start);
             let writer = GenericDatumWriter::builder(schema).resolved_schemata(self.schema.names()?);
             writer.human_readable(is_text).build()?.write_ser(out, &value)
         });
-        written.map(drop).map_err(explained)
+        written.map(drop).map_err(explain_error)
     }
 
     fn use_schemas(&mut self, part: RecordPart, schemas: &Arc<dyn Schemas>) -> Result<(), SerializerError> {
-        self.home = Some(Home { schemas: Arc::clone(schemas), header: header_name(part), is_kept: OnceLock::new() });
-        self.home.as_ref().map_or(Ok(()), |home| self.keep_schema(home))
+        self.registration = Some(SchemaRegistration {
+            schemas: Arc::clone(schemas),
+            header: header_name(part),
+            is_stored: OnceLock::new(),
+        });
+        self.registration.as_ref().map_or(Ok(()), |registration| self.store_schema(registration))
     }
 }
 
 /// Rewrites an error to name the mismatch without printing the whole schema, and to suggest the serde attribute that
 /// fixes a wrong name.
 #[cold]
-fn explained(error: apache_avro::Error) -> SerializerError {
+fn explain_error(error: apache_avro::Error) -> SerializerError {
     let mut reason = match error.into_details() {
         Details::SerializeValueWithSchema { value_type, value, .. } => {
             format!("a {value_type} does not match the schema: {value}")

@@ -2,24 +2,24 @@
 
 use std::borrow::Cow;
 
-use super::resolution::{Fields, Number, Place, Resolution, Step};
+use super::resolution::{FieldSource, NumberPromotion, RecordResolution, Resolution, ResolutionStep};
 use crate::serialization::DeserializerError;
 
 /// The maximum number of zero-length elements, such as nulls, in one value. The input length does not bound their
 /// number, so ten bytes could otherwise cause an almost endless loop.
-const WEIGHTLESS_MAX: u64 = 1 << 20;
+const ZERO_LENGTH_ELEMENTS_MAX: u64 = 1 << 20;
 
 /// The maximum nesting depth of records. A recursive schema allows any depth, and each level uses stack space.
 const DEPTH_MAX: usize = 128;
 
 /// Extra capacity in bytes for the output buffer, so that a slightly longer result needs no reallocation.
-const SPARE: usize = 64;
+const SPARE_CAPACITY: usize = 64;
 
 /// The number of payload bits in each byte of a varint.
-const BITS: u32 = 7;
+const VARINT_PAYLOAD_BITS: u32 = 7;
 
 /// The maximum length of a varint in bytes.
-const WHOLE_LEN_MAX: usize = 10;
+const VARINT_LEN_MAX: usize = 10;
 
 impl Resolution {
     /// Returns the value in `bytes` in the reader schema's encoding. The input is borrowed if it needs no change.
@@ -33,16 +33,16 @@ impl Resolution {
         let mut translation = Translation {
             records: &self.records,
             rest: bytes,
-            kept: bytes,
+            uncopied: bytes,
             out: Vec::new(),
-            weightless: WEIGHTLESS_MAX,
+            zero_length_budget: ZERO_LENGTH_ELEMENTS_MAX,
             depth: 0,
         };
         translation.step(&self.root)?;
         match translation.rest.len() {
-            0 if translation.out.is_empty() && translation.kept.len() == bytes.len() => Ok(bytes.into()),
+            0 if translation.out.is_empty() && translation.uncopied.len() == bytes.len() => Ok(bytes.into()),
             0 => {
-                translation.drop_since(&[]);
+                translation.flush_until(&[]);
                 Ok(translation.out.into())
             }
             len => Err(format!("{len} trailing bytes after the value").into()),
@@ -51,89 +51,89 @@ impl Resolution {
 }
 
 struct Translation<'a> {
-    records: &'a [Fields],
+    records: &'a [RecordResolution],
     /// The unread input.
     rest: &'a [u8],
     /// The input that was read and must still be copied unchanged to `out`, followed by `rest`.
-    kept: &'a [u8],
+    uncopied: &'a [u8],
     /// The output that precedes `uncopied`.
     out: Vec<u8>,
     /// The remaining budget of zero-length elements.
-    weightless: u64,
+    zero_length_budget: u64,
     depth: usize,
 }
 
-type Outcome = Result<(), DeserializerError>;
+type TranslationResult = Result<(), DeserializerError>;
 
 impl<'a> Translation<'a> {
-    fn step(&mut self, step: &Step) -> Outcome {
+    fn step(&mut self, step: &ResolutionStep) -> TranslationResult {
         let start = self.rest;
         match step {
-            Step::Fixed(len) => {
+            ResolutionStep::CopyBytes(len) => {
                 self.take(*len)?;
             }
-            Step::Boolean => {
+            ResolutionStep::Boolean => {
                 let byte = self.take(1)?;
                 if !matches!(byte, [0 | 1]) {
                     return Err(format!("byte {byte:?} is not a valid boolean").into());
                 }
             }
-            Step::Whole(Number::Same) => {
-                self.whole()?;
+            ResolutionStep::Integer(NumberPromotion::Same) => {
+                self.read_long()?;
             }
-            Step::Whole(Number::Float) => {
-                let value = self.whole()?;
-                self.drop_since(start);
+            ResolutionStep::Integer(NumberPromotion::Float) => {
+                let value = self.read_long()?;
+                self.flush_until(start);
                 self.out.extend((value as f32).to_le_bytes());
             }
-            Step::Whole(Number::Double) => {
-                let value = self.whole()?;
-                self.drop_since(start);
+            ResolutionStep::Integer(NumberPromotion::Double) => {
+                let value = self.read_long()?;
+                self.flush_until(start);
                 self.out.extend((value as f64).to_le_bytes());
             }
-            Step::FloatToDouble => {
+            ResolutionStep::FloatToDouble => {
                 let value = f32::from_le_bytes(self.take(size_of::<f32>())?.try_into()?);
-                self.drop_since(start);
+                self.flush_until(start);
                 self.out.extend(f64::from(value).to_le_bytes());
             }
-            Step::Sized => {
-                let len = self.whole()?;
+            ResolutionStep::LengthPrefixed => {
+                let len = self.read_long()?;
                 self.take(usize::try_from(len)?)?;
             }
-            Step::Enum(numbers) => {
-                let number = self.whole()?;
+            ResolutionStep::Enum(numbers) => {
+                let number = self.read_long()?;
                 let symbol = usize::try_from(number).ok().and_then(|number| numbers.get(number));
                 let symbol = symbol
                     .ok_or_else(|| format!("the enum has no symbol {number}"))?
                     .as_ref()
                     .map_err(String::as_str)?;
                 if *symbol != number {
-                    self.drop_since(start);
-                    put_whole(*symbol, &mut self.out);
+                    self.flush_until(start);
+                    put_varint(*symbol, &mut self.out);
                 }
             }
-            Step::Array(element) => self.blocks(|this| this.step(element))?,
-            Step::Map(value) => self.blocks(|this| {
-                this.step(&Step::Sized)?;
+            ResolutionStep::Array(element) => self.translate_blocks(|this| this.step(element))?,
+            ResolutionStep::Map(value) => self.translate_blocks(|this| {
+                this.step(&ResolutionStep::LengthPrefixed)?;
                 this.step(value)
             })?,
-            Step::Union(branches) => {
-                let number = self.whole()?;
+            ResolutionStep::Union(branches) => {
+                let number = self.read_long()?;
                 let branch = usize::try_from(number).ok().and_then(|number| branches.get(number));
                 match branch.ok_or_else(|| format!("the union has no branch {number}"))? {
-                    Step::Branch(same, value) if *same == number => self.step(value)?,
+                    ResolutionStep::Branch(same, value) if *same == number => self.step(value)?,
                     other => {
-                        self.drop_since(start);
+                        self.flush_until(start);
                         self.step(other)?;
                     }
                 }
             }
-            Step::Branch(number, value) => {
-                self.drop_since(start);
-                put_whole(*number, &mut self.out);
+            ResolutionStep::Branch(number, value) => {
+                self.flush_until(start);
+                put_varint(*number, &mut self.out);
                 self.step(value)?;
             }
-            Step::Record(index) => {
+            ResolutionStep::Record(index) => {
                 if self.depth == DEPTH_MAX {
                     return Err(format!("the value has more than {DEPTH_MAX} nested records").into());
                 }
@@ -141,46 +141,46 @@ impl<'a> Translation<'a> {
                 self.fields(self.records.get(*index).ok_or("the schema resolution refers to an unknown record")?)?;
                 self.depth -= 1;
             }
-            Step::Refused(reason) => return Err(reason.clone().into()),
+            ResolutionStep::Incompatible(reason) => return Err(reason.clone().into()),
         }
         Ok(())
     }
 
-    fn fields(&mut self, fields: &Fields) -> Outcome {
-        let Some(places) = &fields.places else {
+    fn fields(&mut self, fields: &RecordResolution) -> TranslationResult {
+        let Some(places) = &fields.field_sources else {
             return fields.steps.iter().try_for_each(|step| self.step(step));
         };
-        self.drop_since(self.rest);
+        self.flush_until(self.rest);
         let start = self.out.len();
         let mut ends = Vec::with_capacity(fields.steps.len() + 1);
         ends.push(0);
         for step in &fields.steps {
             self.step(step)?;
-            self.drop_since(self.rest);
+            self.flush_until(self.rest);
             ends.push(self.out.len() - start);
         }
         let written = self.out.split_off(start);
         for place in places {
             self.out.extend(match place {
-                Place::Written(number) => match ends.get(*number..*number + 2) {
+                FieldSource::Written(number) => match ends.get(*number..*number + 2) {
                     Some([from, to]) => written.get(*from..*to).unwrap_or_default(),
                     _ => &[],
                 },
-                Place::Default(bytes) => bytes,
+                FieldSource::Default(bytes) => bytes,
             });
         }
         Ok(())
     }
 
     /// Converts the elements of an array or a map, block by block.
-    fn blocks(&mut self, mut element: impl FnMut(&mut Self) -> Outcome) -> Outcome {
+    fn translate_blocks(&mut self, mut element: impl FnMut(&mut Self) -> TranslationResult) -> TranslationResult {
         loop {
-            let count = self.whole()?;
+            let count = self.read_long()?;
             if count < 0 {
-                self.whole()?; // the block's size in bytes, only needed for skipping
+                self.read_long()?; // the block's size in bytes, only needed for skipping
             }
             let count = count.unsigned_abs();
-            if self.rest.len() as u64 + self.weightless < count {
+            if self.rest.len() as u64 + self.zero_length_budget < count {
                 return Err(
                     format!("a block claims {count} elements, but only {} bytes remain", self.rest.len()).into()
                 );
@@ -192,44 +192,44 @@ impl<'a> Translation<'a> {
                 let len = self.rest.len();
                 element(self)?;
                 if self.rest.len() == len {
-                    self.weightless =
-                        self.weightless.checked_sub(1).ok_or("the value has too many zero-length elements")?;
+                    self.zero_length_budget =
+                        self.zero_length_budget.checked_sub(1).ok_or("the value has too many zero-length elements")?;
                 }
             }
         }
     }
 
     /// Copies the unchanged input before `start` to the output, and discards the input that was read since `start`.
-    fn drop_since(&mut self, start: &'a [u8]) {
-        let len = self.kept.len() - start.len();
+    fn flush_until(&mut self, start: &'a [u8]) {
+        let len = self.uncopied.len() - start.len();
         if self.out.capacity() == 0 {
-            self.out.reserve(self.kept.len() + SPARE); // most values need only this allocation
+            self.out.reserve(self.uncopied.len() + SPARE_CAPACITY); // most values need only this allocation
         }
-        self.out.extend(self.kept.get(..len).unwrap_or_default());
-        self.kept = self.rest;
+        self.out.extend(self.uncopied.get(..len).unwrap_or_default());
+        self.uncopied = self.rest;
     }
 
     fn take(&mut self, len: usize) -> Result<&'a [u8], DeserializerError> {
         take(&mut self.rest, len)
     }
 
-    fn whole(&mut self) -> Result<i64, DeserializerError> {
-        take_whole(&mut self.rest)
+    fn read_long(&mut self) -> Result<i64, DeserializerError> {
+        take_varint(&mut self.rest)
     }
 }
 
 /// Consumes and returns the first `len` bytes of `rest`.
 pub(super) fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], DeserializerError> {
-    let Some((taken, behind)) = rest.split_at_checked(len) else { return Err(ends_early(len, rest.len())) };
-    *rest = behind;
+    let Some((taken, remainder)) = rest.split_at_checked(len) else { return Err(truncated_error(len, rest.len())) };
+    *rest = remainder;
     Ok(taken)
 }
 
 /// Reads an `int` or a `long`, which is a zigzag varint.
-pub(super) fn take_whole(rest: &mut &[u8]) -> Result<i64, DeserializerError> {
+pub(super) fn take_varint(rest: &mut &[u8]) -> Result<i64, DeserializerError> {
     let mut bits = 0;
-    for (index, byte) in rest.iter().take(WHOLE_LEN_MAX).enumerate() {
-        bits |= u64::from(byte & 0x7f) << (BITS * index as u32);
+    for (index, byte) in rest.iter().take(VARINT_LEN_MAX).enumerate() {
+        bits |= u64::from(byte & 0x7f) << (VARINT_PAYLOAD_BITS * index as u32);
         if byte & 0x80 == 0 {
             *rest = rest.get(index + 1..).unwrap_or_default();
             return Ok((bits >> 1) as i64 ^ -((bits & 1) as i64));
@@ -239,16 +239,16 @@ pub(super) fn take_whole(rest: &mut &[u8]) -> Result<i64, DeserializerError> {
 }
 
 #[cold]
-fn ends_early(expected: usize, there: usize) -> DeserializerError {
+fn truncated_error(expected: usize, there: usize) -> DeserializerError {
     format!("the value is truncated: expected {expected} more bytes, but only {there} remain").into()
 }
 
 /// Writes an `int` or a `long` as a zigzag varint.
-pub(super) fn put_whole(value: i64, out: &mut Vec<u8>) {
+pub(super) fn put_varint(value: i64, out: &mut Vec<u8>) {
     let mut bits = ((value << 1) ^ (value >> (i64::BITS - 1))) as u64;
     while 0x7f < bits {
         out.push(bits as u8 | 0x80);
-        bits >>= BITS;
+        bits >>= VARINT_PAYLOAD_BITS;
     }
     out.push(bits as u8);
 }
@@ -266,14 +266,14 @@ mod tests {
     }
 
     /// Generates mostly small bytes, which are likely to form a valid value.
-    fn small() -> impl Strategy<Value = Vec<u8>> {
+    fn mostly_small_bytes() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(prop_oneof![4 => 0..8_u8, 1 => any::<u8>()], 0..40)
     }
 
     proptest! {
         /// Records without a schema id go through the identity resolution, which must not change how they are read.
         #[test]
-        fn identity_resolution_preserves_every_value(bytes in small()) {
+        fn identity_resolution_preserves_every_value(bytes in mostly_small_bytes()) {
             let text = r#"{"type": "record", "name": "R", "fields": [
                 {"name": "a", "type": {"type": "array", "items": ["null", "int", "string"]}},
                 {"name": "b", "type": {"type": "map", "values": "boolean"}},
@@ -292,7 +292,7 @@ mod tests {
         #[test]
         fn varints_round_trip(value in any::<i64>()) {
             let mut out = Vec::new();
-            put_whole(value, &mut out);
+            put_varint(value, &mut out);
             prop_assert_eq!(&*same("\"long\"").translate(&out).unwrap(), &out[..]);
         }
     }

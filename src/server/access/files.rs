@@ -9,23 +9,23 @@ use std::time::SystemTime;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, ArcSwap, Mutex};
 
-const LEN_MAX: u64 = 16 << 20;
+const MAX_FILE_BYTES: u64 = 16 << 20;
 
-type Load<T> = dyn Fn(&[PathBuf]) -> Result<T> + Send + Sync;
+type LoadFn<T> = dyn Fn(&[PathBuf]) -> Result<T> + Send + Sync;
 
 /// The metadata by which a change to a file is detected, or `None` if the file does not exist.
-type Stamp = Option<(Option<SystemTime>, u64, Permissions)>;
+type FileStamp = Option<(Option<SystemTime>, u64, Permissions)>;
 
 /// The most recent valid value parsed from a set of files.
-pub(super) struct Loaded<T> {
+pub(super) struct Reloadable<T> {
     files: Vec<PathBuf>,
-    load: Box<Load<T>>,
+    load: Box<LoadFn<T>>,
     /// The files' stamps at the last load attempt, and at the last check for changes.
-    stamps: Mutex<[Vec<Stamp>; 2]>,
+    stamps: Mutex<[Vec<FileStamp>; 2]>,
     value: ArcSwap<T>,
 }
 
-impl<T> Loaded<T> {
+impl<T> Reloadable<T> {
     pub(super) fn new<'a>(
         files: impl IntoIterator<Item = &'a Path>,
         load: impl Fn(&[PathBuf]) -> Result<T> + Send + Sync + 'static,
@@ -33,7 +33,7 @@ impl<T> Loaded<T> {
         let absolute = |file| std::path::absolute(file).map_err(|error| Error::io("resolve the path", file, error));
         let files = files.into_iter().map(absolute).collect::<Result<Vec<_>>>()?;
         let stamps = Mutex::new([stamps(&files), Vec::new()]);
-        Ok(Loaded { value: ArcSwap::from_pointee(load(&files)?), files, load: Box::new(load), stamps })
+        Ok(Reloadable { value: ArcSwap::from_pointee(load(&files)?), files, load: Box::new(load), stamps })
     }
 
     pub(super) fn get(&self) -> Arc<T> {
@@ -68,7 +68,7 @@ impl<T> Loaded<T> {
     }
 }
 
-fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
+fn stamps(files: &[PathBuf]) -> Vec<FileStamp> {
     let stamp = |file| fs::metadata(file).ok().map(|file| (file.modified().ok(), file.len(), file.permissions()));
     files.iter().map(stamp).collect()
 }
@@ -76,30 +76,30 @@ fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
 /// The users that may read a file. Each value holds the permission bits that must not be set. No file may be
 /// world-writable.
 #[derive(Clone, Copy)]
-pub(super) enum Readers {
+pub(super) enum AllowedReaders {
     Anybody = 0o002,
     Group = 0o007,
     Owner = 0o077,
 }
 
 /// Checks a file's size and permissions, and returns its text with line endings normalized to `\n`.
-pub(super) fn read(path: &Path, readers: Readers) -> Result<String> {
+pub(super) fn read(path: &Path, readers: AllowedReaders) -> Result<String> {
     let failed = |error| Error::io("read the file", path, error);
     let metadata = fs::metadata(path).map_err(failed)?;
-    if !metadata.is_file() || LEN_MAX < metadata.len() {
-        return Err(unusable(path, "expected a regular file of at most 16 MiB"));
+    if !metadata.is_file() || MAX_FILE_BYTES < metadata.len() {
+        return Err(invalid_file(path, "expected a regular file of at most 16 MiB"));
     }
     #[cfg(unix)]
     if std::os::unix::fs::MetadataExt::mode(&metadata) & readers as u32 != 0 {
-        return Err(unusable(path, "this file is readable or writable by other users: restrict it with chmod 600"));
+        return Err(invalid_file(path, "this file is readable or writable by other users: restrict it with chmod 600"));
     }
     #[cfg(not(unix))]
     let _ = readers;
     let mut bytes = Vec::new();
-    File::open(path).and_then(|file| file.take(LEN_MAX).read_to_end(&mut bytes)).map_err(failed)?;
+    File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)).map_err(failed)?;
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| {
-        unusable(path, "this file is not UTF-8 text: save it as UTF-8, and convert certificates and keys to PEM")
+        invalid_file(path, "this file is not UTF-8 text: save it as UTF-8, and convert certificates and keys to PEM")
     })?;
     Ok(text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
@@ -107,16 +107,16 @@ pub(super) fn read(path: &Path, readers: Readers) -> Result<String> {
 /// Parses each line of a file that is neither empty nor a comment.
 pub(super) fn read_lines<T>(
     path: &Path,
-    readers: Readers,
+    readers: AllowedReaders,
     parse: impl Fn(&str) -> std::result::Result<T, String>,
 ) -> Result<Vec<T>> {
     let text = read(path, readers)?;
     let lines = text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
     lines
-        .map(|(line, number)| parse(line).map_err(|reason| unusable(path, format!("line {number}: {reason}"))))
+        .map(|(line, number)| parse(line).map_err(|reason| invalid_file(path, format!("line {number}: {reason}"))))
         .collect()
 }
 
-pub(super) fn unusable(path: &Path, reason: impl Display) -> Error {
+pub(super) fn invalid_file(path: &Path, reason: impl Display) -> Error {
     Error::illegal_argument(reason.to_string()).at_file(path)
 }

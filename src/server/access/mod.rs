@@ -6,16 +6,16 @@ mod sasl;
 mod tls;
 mod users;
 
-use rules::Rules;
+use rules::AclRules;
 pub(super) use rules::{Operation, Resource};
-pub(super) use sasl::{Exchange, Step};
-use tls::Tls;
-pub(super) use tls::{Chain, explain, principal_of};
+pub(super) use sasl::{SaslExchange, SaslProgress};
+use tls::TlsContext;
+pub(super) use tls::{ClientCertChain, describe_tls_error, principal_of};
 use tokio::sync::watch;
 pub(super) use users::Users;
 pub use users::{remove_user, set_password};
 
-use self::files::Loaded;
+use self::files::Reloadable;
 use crate::config::ServerConfig;
 use crate::error::Result;
 use crate::sync::Arc;
@@ -23,24 +23,24 @@ use crate::sync::Arc;
 /// Kafka's principal for clients that do not authenticate.
 pub(super) const ANONYMOUS: &str = "ANONYMOUS";
 
-pub(super) struct Access {
-    tls: Option<Loaded<Tls>>,
-    users: Option<Loaded<Users>>,
-    rules: Option<Loaded<Rules>>,
+pub(super) struct AccessControl {
+    tls: Option<Reloadable<TlsContext>>,
+    users: Option<Reloadable<Users>>,
+    rules: Option<Reloadable<AclRules>>,
     /// Notifies connections when the TLS files or the users have been reloaded.
     changes: watch::Sender<()>,
 }
 
-impl Access {
+impl AccessControl {
     pub(super) fn load(config: &ServerConfig) -> Result<Self> {
         let tls = config.get_ssl_identity().map(|(certificate, key)| {
             let files = [certificate, key].into_iter().chain(config.get_ssl_ca_location());
             let client_auth = config.get_ssl_client_auth();
-            Loaded::new(files, move |files| tls::load(&files[0], &files[1], files.get(2), client_auth))
+            Reloadable::new(files, move |files| tls::load(&files[0], &files[1], files.get(2), client_auth))
         });
-        let users = config.get_credentials_file().map(|file| Loaded::new([file], |files| Users::read(&files[0])));
-        let rules = config.get_acl_file().map(|file| Loaded::new([file], |files| Rules::read(&files[0])));
-        Ok(Access {
+        let users = config.get_credentials_file().map(|file| Reloadable::new([file], |files| Users::read(&files[0])));
+        let rules = config.get_acl_file().map(|file| Reloadable::new([file], |files| AclRules::read(&files[0])));
+        Ok(AccessControl {
             tls: tls.transpose()?,
             users: users.transpose()?,
             rules: rules.transpose()?,
@@ -54,10 +54,10 @@ impl Access {
 
     /// Reloads the files that have changed.
     pub(super) fn reload(&self) {
-        if self.tls.as_ref().is_some_and(Loaded::reload) | self.users.as_ref().is_some_and(Loaded::reload) {
+        if self.tls.as_ref().is_some_and(Reloadable::reload) | self.users.as_ref().is_some_and(Reloadable::reload) {
             self.changes.send_replace(());
         }
-        self.rules.as_ref().map(Loaded::reload);
+        self.rules.as_ref().map(Reloadable::reload);
     }
 
     /// Subscribes to reloads of the TLS files and the users. The receiver starts out as changed, because a reload may
@@ -68,12 +68,12 @@ impl Access {
         changes
     }
 
-    pub(super) fn tls(&self) -> Option<Arc<Tls>> {
-        self.tls.as_ref().map(Loaded::get)
+    pub(super) fn tls(&self) -> Option<Arc<TlsContext>> {
+        self.tls.as_ref().map(Reloadable::get)
     }
 
     pub(super) fn users(&self) -> Arc<Users> {
-        self.users.as_ref().map(Loaded::get).unwrap_or_default()
+        self.users.as_ref().map(Reloadable::get).unwrap_or_default()
     }
 
     pub(super) fn allows(&self, principal: &str, operation: Operation, resource: Resource<'_>) -> bool {

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use super::files::{self, Readers};
+use super::files::{self, AllowedReaders};
 use crate::topic::check_topic_name;
 
 /// Kafka's ACL operations, with their protocol codes.
@@ -81,36 +81,36 @@ impl<'a> Resource<'a> {
 }
 
 #[derive(Debug)]
-pub(super) struct Rules(Vec<Rule>);
+pub(super) struct AclRules(Vec<AclRule>);
 
 #[derive(Debug)]
-struct Rule {
+struct AclRule {
     allows: bool,
-    principal: Pattern,
+    principal: NamePattern,
     operations: Vec<Operation>,
     kind: &'static str,
-    name: Pattern,
+    name: NamePattern,
 }
 
 /// A literal name or a name prefix.
 #[derive(Debug)]
-struct Pattern {
+struct NamePattern {
     text: String,
     is_prefix: bool,
 }
 
 /// A token of a line in the ACL file.
 #[derive(Clone, Copy)]
-struct Word<'a> {
+struct AclToken<'a> {
     /// The token without its quotation marks and without a trailing `*`.
     text: &'a str,
     is_quoted: bool,
     has_star: bool,
 }
 
-impl Rules {
+impl AclRules {
     pub(super) fn read(path: &Path) -> crate::error::Result<Self> {
-        files::read_lines(path, Readers::Anybody, Rule::parse).map(Rules)
+        files::read_lines(path, AllowedReaders::Anybody, AclRule::parse).map(AclRules)
     }
 
     pub(super) fn allow(&self, principal: &str, operation: Operation, resource: Resource<'_>) -> bool {
@@ -118,8 +118,8 @@ impl Rules {
         let mut is_allowed = false;
         for rule in self.0.iter().filter(|rule| rule.kind == kind && rule.principal.matches(principal)) {
             if rule.allows {
-                let is_meant = name.is_none_or(|name| rule.name.matches(name));
-                is_allowed |= is_meant && rule.operations.iter().any(|own| own.implies(operation));
+                let name_matches = name.is_none_or(|name| rule.name.matches(name));
+                is_allowed |= name_matches && rule.operations.iter().any(|own| own.implies(operation));
             } else if rule.operations.contains(&operation) && rule.name.matches(name.unwrap_or_default()) {
                 return false;
             }
@@ -128,26 +128,26 @@ impl Rules {
     }
 }
 
-impl Rule {
+impl AclRule {
     fn parse(line: &str) -> Result<Self, String> {
-        const FORM: &str = "expected allow or deny, a principal, operations, and topic NAME, group NAME, transactional-id NAME \
+        const SYNTAX_HELP: &str = "expected allow or deny, a principal, operations, and topic NAME, group NAME, transactional-id NAME \
                             or cluster, as in: allow alice read,write topic orders-*";
         let words = words(line).ok_or("unclosed quotation mark")?;
-        let [verdict, principal, operations, kind, name @ ..] = &words[..] else { return Err(FORM.into()) };
+        let [verdict, principal, operations, kind, name @ ..] = &words[..] else { return Err(SYNTAX_HELP.into()) };
         if [verdict, operations, kind].iter().any(|word| word.has_star) {
-            return Err(FORM.into());
+            return Err(SYNTAX_HELP.into());
         }
         let allows = match &*verdict.text.to_ascii_lowercase() {
             "allow" => true,
             "deny" => false,
-            _ => return Err(FORM.into()),
+            _ => return Err(SYNTAX_HELP.into()),
         };
         let (resource, name) = match (&*kind.text.to_ascii_lowercase(), name) {
             ("topic", [name]) => (Resource::Topic(name.text), *name),
             ("group", [name]) => (Resource::Group(name.text), *name),
             ("transactional-id", [name]) => (Resource::TransactionalId(name.text), *name),
-            ("cluster", []) => (Resource::Cluster, Word { text: "", is_quoted: false, has_star: true }),
-            _ => return Err(FORM.into()),
+            ("cluster", []) => (Resource::Cluster, AclToken { text: "", is_quoted: false, has_star: true }),
+            _ => return Err(SYNTAX_HELP.into()),
         };
         if let Resource::Topic(text) = resource
             && check_topic_name(&[text, if name.has_star { "_" } else { "" }].concat()).is_err()
@@ -166,17 +166,17 @@ impl Rule {
             false => operations.split(',').map(operation).collect::<Result<_, _>>()?,
         };
         let text = principal.text.strip_prefix("User:").unwrap_or(principal.text);
-        let principal = Pattern::new(Word { text, ..*principal })?;
-        Ok(Rule { allows, principal, operations, kind, name: Pattern::new(name)? })
+        let principal = NamePattern::new(AclToken { text, ..*principal })?;
+        Ok(AclRule { allows, principal, operations, kind, name: NamePattern::new(name)? })
     }
 }
 
-impl Pattern {
+impl NamePattern {
     /// Parses a name or prefix. Rejects text that looks like a glob or a list, because a deny rule that never matches
     /// would go unnoticed.
-    fn new(Word { text, is_quoted, has_star }: Word<'_>) -> Result<Self, String> {
-        let is_odd = |letter: char| "*?,;'\"".contains(letter) || !letter.is_ascii() && !letter.is_alphanumeric();
-        if text.is_empty() && !has_star || !is_quoted && text.contains(is_odd) {
+    fn new(AclToken { text, is_quoted, has_star }: AclToken<'_>) -> Result<Self, String> {
+        let is_special = |letter: char| "*?,;'\"".contains(letter) || !letter.is_ascii() && !letter.is_alphanumeric();
+        if text.is_empty() && !has_star || !is_quoted && text.contains(is_special) {
             return Err(format!(
                 "{text:?} is not a single name with an optional trailing *; to use it literally, put it in \
                  double quotes"
@@ -191,7 +191,7 @@ impl Pattern {
                  {text:?}. If that is intended, write {text:?}*"
             );
         }
-        Ok(Pattern { text: text.to_owned(), is_prefix: has_star })
+        Ok(NamePattern { text: text.to_owned(), is_prefix: has_star })
     }
 
     fn matches(&self, name: &str) -> bool {
@@ -201,21 +201,21 @@ impl Pattern {
 
 /// Splits a line into tokens, up to a comment. Quoted text is one token. Returns `None` if a quotation mark is not
 /// closed.
-fn words(mut rest: &str) -> Option<Vec<Word<'_>>> {
+fn words(mut rest: &str) -> Option<Vec<AclToken<'_>>> {
     let mut words = Vec::new();
     while !rest.is_empty() && !rest.starts_with('#') {
         let (word, after) = match rest.strip_prefix('"') {
             Some(quoted) => {
                 let (text, after) = quoted.split_once('"')?;
                 (
-                    Word { text, is_quoted: true, has_star: after.starts_with('*') },
+                    AclToken { text, is_quoted: true, has_star: after.starts_with('*') },
                     after.strip_prefix('*').unwrap_or(after),
                 )
             }
             None => {
                 let (text, after) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
                 (
-                    Word {
+                    AclToken {
                         text: text.strip_suffix('*').unwrap_or(text),
                         is_quoted: false,
                         has_star: text.ends_with('*'),

@@ -14,41 +14,41 @@ use x509_cert::der::Decode;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 
 use super::ANONYMOUS;
-use super::files::{self, Readers, unusable};
+use super::files::{self, AllowedReaders, invalid_file};
 use crate::config::ClientAuth;
 use crate::error::Result;
 use crate::sync::Arc;
 
 /// The server's certificate and the certificate authorities that it trusts for clients.
-pub(in crate::server) struct Tls {
+pub(in crate::server) struct TlsContext {
     acceptor: TlsAcceptor,
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
-impl Tls {
+impl TlsContext {
     pub(in crate::server) fn acceptor(&self) -> &TlsAcceptor {
         &self.acceptor
     }
 }
 
 /// The certificate chain of a connected client.
-pub(in crate::server) struct Chain {
-    own: CertificateDer<'static>,
+pub(in crate::server) struct ClientCertChain {
+    leaf: CertificateDer<'static>,
     intermediates: Vec<CertificateDer<'static>>,
-    accepted_by: Arc<Tls>,
+    accepted_by: Arc<TlsContext>,
 }
 
-impl Chain {
+impl ClientCertChain {
     /// Returns the client's certificate chain, or `None` if it presented no certificate.
-    pub(in crate::server) fn of(connection: &ServerConnection, accepted_by: Arc<Tls>) -> Option<Box<Self>> {
-        let (own, intermediates) = connection.peer_certificates()?.split_first()?;
-        Some(Box::new(Chain { own: own.clone(), intermediates: intermediates.to_vec(), accepted_by }))
+    pub(in crate::server) fn of(connection: &ServerConnection, accepted_by: Arc<TlsContext>) -> Option<Box<Self>> {
+        let (leaf, intermediates) = connection.peer_certificates()?.split_first()?;
+        Some(Box::new(ClientCertChain { leaf: leaf.clone(), intermediates: intermediates.to_vec(), accepted_by }))
     }
 
     /// Returns whether the certificate authorities of `tls` accept this chain.
-    pub(in crate::server) fn is_accepted_by(&self, tls: &Arc<Tls>) -> bool {
+    pub(in crate::server) fn is_accepted_by(&self, tls: &Arc<TlsContext>) -> bool {
         Arc::ptr_eq(tls, &self.accepted_by)
-            || tls.verifier.verify_client_cert(&self.own, &self.intermediates, UnixTime::now()).is_ok()
+            || tls.verifier.verify_client_cert(&self.leaf, &self.intermediates, UnixTime::now()).is_ok()
     }
 }
 
@@ -57,7 +57,7 @@ pub(super) fn load(
     key: &Path,
     authorities: Option<&PathBuf>,
     client_auth: ClientAuth,
-) -> Result<Tls> {
+) -> Result<TlsContext> {
     let provider = provider();
     let verifier = match authorities {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -66,25 +66,25 @@ pub(super) fn load(
             certificates(file)?
                 .into_iter()
                 .try_for_each(|one| roots.add(one))
-                .map_err(|error| unusable(file, error))?;
+                .map_err(|error| invalid_file(file, error))?;
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
             let verifier =
                 if client_auth == ClientAuth::Requested { verifier.allow_unauthenticated() } else { verifier };
-            verifier.build().map_err(|error| unusable(file, error))?
+            verifier.build().map_err(|error| invalid_file(file, error))?
         }
     };
     let chain = certificates(certificate)?;
-    let secret = PrivateKeyDer::from_pem_slice(files::read(key, Readers::Group)?.as_bytes());
-    let secret = secret.map_err(|_| unusable(key, "expected an unencrypted private key in PEM format"))?;
+    let secret = PrivateKeyDer::from_pem_slice(files::read(key, AllowedReaders::Group)?.as_bytes());
+    let secret = secret.map_err(|_| invalid_file(key, "expected an unencrypted private key in PEM format"))?;
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_client_cert_verifier(Arc::clone(&verifier)).with_single_cert(chain, secret))
-        .map_err(|error| unusable(certificate, explain(&error)))?;
-    Ok(Tls { acceptor: TlsAcceptor::from(Arc::new(config)), verifier })
+        .map_err(|error| invalid_file(certificate, describe_tls_error(&error)))?;
+    Ok(TlsContext { acceptor: TlsAcceptor::from(Arc::new(config)), verifier })
 }
 
 /// Describes a TLS error, with plain explanations for common configuration mistakes.
-pub(in crate::server) fn explain(error: &rustls::Error) -> String {
+pub(in crate::server) fn describe_tls_error(error: &rustls::Error) -> String {
     let text = error.to_string();
     let plain = match error {
         rustls::Error::InconsistentKeys(_) => {
@@ -106,16 +106,16 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let text = files::read(file, Readers::Anybody)?;
+    let text = files::read(file, AllowedReaders::Anybody)?;
     let found: Option<Vec<_>> = CertificateDer::pem_slice_iter(text.as_bytes()).map(|one| one.ok()).collect();
-    found.filter(|found| !found.is_empty()).ok_or_else(|| unusable(file, "expected certificates in PEM format"))
+    found.filter(|found| !found.is_empty()).ok_or_else(|| invalid_file(file, "expected certificates in PEM format"))
 }
 
 /// Returns the client's principal: the last (most specific) common name of its certificate, or `ANONYMOUS` without a
 /// certificate. Returns `None` if the certificate has no common name.
 pub(in crate::server) fn principal_of(connection: &ServerConnection) -> Option<String> {
-    let Some([own, ..]) = connection.peer_certificates() else { return Some(ANONYMOUS.to_owned()) };
-    let subject = Certificate::from_der(own).ok()?.tbs_certificate.subject;
+    let Some([leaf, ..]) = connection.peer_certificates() else { return Some(ANONYMOUS.to_owned()) };
+    let subject = Certificate::from_der(leaf).ok()?.tbs_certificate.subject;
     let name = subject.0.iter().flat_map(|part| part.0.iter()).rfind(|part| part.oid == COMMON_NAME)?;
     String::from_utf8(name.value.value().to_vec()).ok()
 }

@@ -14,7 +14,7 @@ use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
 use ring::{digest, hmac, pbkdf2};
 use uuid::Uuid;
 
-use super::files::{self, Readers};
+use super::files::{self, AllowedReaders};
 use crate::error::{Error, Result};
 use crate::sync::OnceLock;
 
@@ -22,24 +22,24 @@ use crate::sync::OnceLock;
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("4096 is not zero");
 
 /// The highest iteration count that Kafka clients accept.
-const ITERATIONS_MAX: u32 = 16_384;
+const MAX_ITERATIONS: u32 = 16_384;
 
 /// The hash function of a SCRAM mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::server) enum Hash {
+pub(in crate::server) enum ScramHash {
     Sha256,
     Sha512,
 }
 
-impl Hash {
-    pub(super) const ALL: [Hash; 2] = [Hash::Sha256, Hash::Sha512];
+impl ScramHash {
+    pub(super) const ALL: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
 
     pub(super) fn mechanism(self) -> &'static str {
         self.parts().0
     }
 
-    pub(super) fn of_mechanism(name: &str) -> Option<Self> {
-        Hash::ALL.into_iter().find(|hash| hash.mechanism() == name)
+    pub(super) fn from_mechanism(name: &str) -> Option<Self> {
+        ScramHash::ALL.into_iter().find(|hash| hash.mechanism() == name)
     }
 
     pub(super) fn sign(self, key: &[u8], message: &[u8]) -> Vec<u8> {
@@ -56,8 +56,8 @@ impl Hash {
 
     fn parts(self) -> (&'static str, hmac::Algorithm, pbkdf2::Algorithm) {
         match self {
-            Hash::Sha256 => ("SCRAM-SHA-256", hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
-            Hash::Sha512 => ("SCRAM-SHA-512", hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
+            ScramHash::Sha256 => ("SCRAM-SHA-256", hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
+            ScramHash::Sha512 => ("SCRAM-SHA-512", hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
         }
     }
 }
@@ -72,7 +72,7 @@ pub(super) struct Credential {
 }
 
 impl Credential {
-    pub(super) fn derive(hash: Hash, password: &str, salt: &[u8], iterations: NonZeroU32) -> Self {
+    pub(super) fn derive(hash: ScramHash, password: &str, salt: &[u8], iterations: NonZeroU32) -> Self {
         let mut salted = vec![0; hash.len()];
         pbkdf2::derive(hash.parts().2, iterations, salt, password.as_bytes(), &mut salted);
         let stored_key = hash.digest(&hash.sign(&salted, b"Client Key"));
@@ -82,14 +82,14 @@ impl Credential {
 
 /// The credentials of each user in the file.
 #[derive(Default)]
-pub(in crate::server) struct Users(BTreeMap<String, BTreeMap<Hash, Credential>>);
+pub(in crate::server) struct Users(BTreeMap<String, BTreeMap<ScramHash, Credential>>);
 
 impl Users {
     pub(super) fn read(path: &Path) -> Result<Self> {
         let expected = || "expected a line as written by `thalweg users add` or set_password".to_owned();
         let mut users = Users::default();
         for (user, hash, credential) in
-            files::read_lines(path, Readers::Owner, |line| parse(line).ok_or_else(expected))?
+            files::read_lines(path, AllowedReaders::Owner, |line| parse(line).ok_or_else(expected))?
         {
             users.0.entry(user).or_default().insert(hash, credential);
         }
@@ -103,7 +103,7 @@ impl Users {
 
     /// Returns a user's credential. An unknown user gets a decoy that no password matches, so that clients cannot probe
     /// for user names.
-    pub(super) fn credential(&self, user: &str, hash: Hash) -> Credential {
+    pub(super) fn credential(&self, user: &str, hash: ScramHash) -> Credential {
         static SECRET: OnceLock<Uuid> = OnceLock::new();
         let salt = hash.sign(SECRET.get_or_init(Uuid::new_v4).as_bytes(), user.as_bytes());
         let decoy =
@@ -131,11 +131,11 @@ impl Users {
     }
 }
 
-fn parse(line: &str) -> Option<(String, Hash, Credential)> {
+fn parse(line: &str) -> Option<(String, ScramHash, Credential)> {
     let words: Vec<_> = line.split_whitespace().collect();
     let [user, mechanism, iterations, salt, stored_key, server_key] = words[..] else { return None };
-    let hash = Hash::of_mechanism(mechanism)?;
-    let iterations = iterations.parse().ok().filter(|count| (ITERATIONS.get()..=ITERATIONS_MAX).contains(count))?;
+    let hash = ScramHash::from_mechanism(mechanism)?;
+    let iterations = iterations.parse().ok().filter(|count| (ITERATIONS.get()..=MAX_ITERATIONS).contains(count))?;
     let key = |text| BASE64.decode(text).ok().filter(|key| key.len() == hash.len());
     let credential = Credential {
         iterations: NonZeroU32::new(iterations)?,
@@ -176,10 +176,11 @@ pub fn set_password(file: impl AsRef<Path>, user: &str, password: &str) -> Resul
     if !(1..=1024).contains(&password.len()) || password.contains(char::is_control) {
         return Err(Error::illegal_argument("a password must have 1 to 1024 bytes and no control characters"));
     }
-    let derive =
-        |hash: Hash| (hash, Credential::derive(hash, password, &hash.digest(Uuid::new_v4().as_bytes()), ITERATIONS));
+    let derive = |hash: ScramHash| {
+        (hash, Credential::derive(hash, password, &hash.digest(Uuid::new_v4().as_bytes()), ITERATIONS))
+    };
     let set = |users: &mut Users| {
-        users.0.insert(user.to_owned(), Hash::ALL.map(derive).into());
+        users.0.insert(user.to_owned(), ScramHash::ALL.map(derive).into());
         true
     };
     change(file.as_ref(), set).map(drop)
@@ -198,8 +199,8 @@ pub fn remove_user(file: impl AsRef<Path>, user: &str) -> Result<bool> {
     change(file.as_ref(), |users| users.0.remove(user).is_some())
 }
 
-/// Applies `change` to the users under a file lock, and rewrites the file if `change` returns `true`.
-fn change(path: &Path, change: impl FnOnce(&mut Users) -> bool) -> Result<bool> {
+/// Applies `update` to the users under a file lock, and rewrites the file if `update` returns `true`.
+fn change(path: &Path, update: impl FnOnce(&mut Users) -> bool) -> Result<bool> {
     let failed = |error| Error::io("write the credentials", path, error);
     let path = &path.canonicalize().or_else(|_| std::path::absolute(path)).map_err(failed)?; // write through a symlink
     let dir = path.parent().unwrap_or(path);
@@ -207,7 +208,7 @@ fn change(path: &Path, change: impl FnOnce(&mut Users) -> bool) -> Result<bool> 
     let _lock = lock(path).map_err(failed)?; // a concurrent change must not restore a removed user
     let mut users =
         Users::read(path).or_else(|error| if error.is_not_found() { Ok(Users::default()) } else { Err(error) })?;
-    let has_changed = change(&mut users);
+    let has_changed = update(&mut users);
     if has_changed {
         users.write(path, dir).and_then(|()| held_dir.iter().try_for_each(File::sync_all)).map_err(failed)?;
     }

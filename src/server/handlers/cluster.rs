@@ -6,32 +6,41 @@ use super::Request;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    Answer, Api, Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, text, wire,
+    Api, ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, Response, check_item_count, text, wire,
 };
 
-pub(super) fn api_versions(request: &Request<'_>) -> Result<Answer, Disconnect> {
-    let answer = |call: &Call, code: ErrorCode, apis: &[Api]| {
+pub(super) fn api_versions(request: &Request<'_>) -> Result<Response, Disconnect> {
+    let respond = |header: &RequestHeader, code: ErrorCode, apis: &[Api]| {
         let offer = |api: &Api| {
-            let (min_version, max_version) = api.offered().into_inner();
+            let (min_version, max_version) = api.advertised_versions().into_inner();
             wire::ApiVersion { api_key: *api as i16, min_version, max_version, ..Default::default() }
         };
         let api_keys = apis.iter().map(offer).collect();
-        Answer::to(call, &wire::ApiVersionsResponseData { error_code: code.code(), api_keys, ..Default::default() })
+        Response::encode(
+            header,
+            &wire::ApiVersionsResponseData { error_code: code.code(), api_keys, ..Default::default() },
+        )
     };
-    let call = &request.call;
-    if !call.api.versions().contains(&call.version) {
+    let header = &request.header;
+    if !header.api.versions().contains(&header.version) {
         // Respond in version 0, which newer clients can also parse.
-        return answer(&Call { version: 0, ..call.clone() }, ErrorCode::UnsupportedVersion, &[Api::ApiVersions]);
+        return respond(
+            &RequestHeader { version: 0, ..header.clone() },
+            ErrorCode::UnsupportedVersion,
+            &[Api::ApiVersions],
+        );
     }
-    let asked: wire::ApiVersionsRequestData = request.decode()?;
-    match call.version < 3 || [asked.client_software_name, asked.client_software_version].iter().all(is_name) {
-        true => answer(call, ErrorCode::None, Api::ALL),
-        false => answer(call, ErrorCode::InvalidRequest, &[]),
+    let requested: wire::ApiVersionsRequestData = request.decode()?;
+    match header.version < 3
+        || [requested.client_software_name, requested.client_software_version].iter().all(is_valid_software_name)
+    {
+        true => respond(header, ErrorCode::None, Api::ALL),
+        false => respond(header, ErrorCode::InvalidRequest, &[]),
     }
 }
 
 /// Validates a client software name or version, as Kafka's `ApiVersionsRequest.isValid` does.
-fn is_name(name: &KafkaString) -> bool {
+fn is_valid_software_name(name: &KafkaString) -> bool {
     let name = name.as_bytes();
     [name.first(), name.last()].iter().all(|end| end.is_some_and(u8::is_ascii_alphanumeric))
         && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(byte))
@@ -44,13 +53,13 @@ pub(super) fn this_node(client: &Client) -> (i32, KafkaString, i32) {
 
 pub(super) fn describe_cluster(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::DescribeClusterRequestData,
 ) -> Result<wire::DescribeClusterResponseData, Disconnect> {
     const BROKERS: i8 = 1;
     if request.endpoint_type != BROKERS {
-        let Refused { error_code, error_message } =
-            Refused::new(ErrorCode::MismatchedEndpointType, "this endpoint is a broker, not a controller");
+        let ApiError { error_code, error_message } =
+            ApiError::new(ErrorCode::MismatchedEndpointType, "this endpoint is a broker, not a controller");
         return Ok(wire::DescribeClusterResponseData { error_code, error_message, ..Default::default() });
     }
     let (broker_id, host, port) = this_node(client);
@@ -59,21 +68,21 @@ pub(super) fn describe_cluster(
         controller_id: broker_id,
         brokers: vec![wire::DescribeClusterBroker { broker_id, host, port, ..Default::default() }],
         cluster_authorized_operations: client
-            .operations(Resource::Cluster, request.include_cluster_authorized_operations),
+            .authorized_operations(Resource::Cluster, request.include_cluster_authorized_operations),
         ..Default::default()
     })
 }
 
 pub(super) fn find_coordinator(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::FindCoordinatorRequestData,
 ) -> Result<wire::FindCoordinatorResponseData, Disconnect> {
-    check_count([request.coordinator_keys.len()])?;
+    check_item_count([request.coordinator_keys.len()])?;
     let find = |key: KafkaString| {
         let allowed = match request.key_type {
-            0 => client.check(Operation::Describe, Resource::Group(key.as_str())),
-            1 => client.check(Operation::Describe, Resource::TransactionalId(key.as_str())),
+            0 => client.authorize(Operation::Describe, Resource::Group(key.as_str())),
+            1 => client.authorize(Operation::Describe, Resource::TransactionalId(key.as_str())),
             _ => Err(ErrorCode::InvalidRequest.into()),
         };
         let (node_id, host, port) = if allowed.is_ok() { this_node(client) } else { (-1, text(""), -1) };
@@ -82,11 +91,11 @@ pub(super) fn find_coordinator(
             node_id,
             host,
             port,
-            error_code: Refused::of(allowed).error_code,
+            error_code: ApiError::from_result(allowed).error_code,
             ..Default::default()
         }
     };
-    if call.version < 4 {
+    if header.version < 4 {
         let wire::Coordinator { node_id, host, port, error_code, .. } = find(request.key);
         return Ok(wire::FindCoordinatorResponseData { error_code, node_id, host, port, ..Default::default() });
     }
@@ -96,21 +105,22 @@ pub(super) fn find_coordinator(
 
 pub(super) fn describe_log_dirs(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::DescribeLogDirsRequestData,
 ) -> Result<wire::DescribeLogDirsResponseData, Disconnect> {
-    if let Err(Refused { error_code, .. }) = client.check(Operation::Describe, Resource::Cluster) {
+    if let Err(ApiError { error_code, .. }) = client.authorize(Operation::Describe, Resource::Cluster) {
         return Ok(wire::DescribeLogDirsResponseData { error_code, ..Default::default() });
     }
-    check_count(request.topics.iter().flatten().map(|topic| topic.partitions.len()))?;
-    let mut asked = HashMap::<_, HashSet<i32>>::new();
+    check_item_count(request.topics.iter().flatten().map(|topic| topic.partitions.len()))?;
+    let mut requested = HashMap::<_, HashSet<i32>>::new();
     for topic in request.topics.iter().flatten() {
-        asked.entry(topic.topic.as_str()).or_default().extend(&topic.partitions);
+        requested.entry(topic.topic.as_str()).or_default().extend(&topic.partitions);
     }
     let topics = client.engine().topics.all().into_iter().map(|topic| {
-        let numbers = asked.get(&**topic.name());
-        let is_asked = |number| request.topics.is_none() || numbers.is_some_and(|numbers| numbers.contains(&number));
-        let partitions = (0..).zip(topic.partitions()).filter(|(number, _)| is_asked(*number));
+        let numbers = requested.get(&**topic.name());
+        let is_requested =
+            |number| request.topics.is_none() || numbers.is_some_and(|numbers| numbers.contains(&number));
+        let partitions = (0..).zip(topic.partitions()).filter(|(number, _)| is_requested(*number));
         let partitions = partitions.filter_map(|(partition_index, partition)| {
             let partition_size = partition.size().ok()?.try_into().ok()?;
             Some(wire::DescribeLogDirsPartition { partition_index, partition_size, ..Default::default() })
@@ -132,9 +142,9 @@ pub(super) fn describe_log_dirs(
 /// Returns an empty list, because a single node never reassigns partitions.
 pub(super) fn list_partition_reassignments(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     _: wire::ListPartitionReassignmentsRequestData,
 ) -> Result<wire::ListPartitionReassignmentsResponseData, Disconnect> {
-    let error_code = Refused::of(client.check(Operation::Describe, Resource::Cluster)).error_code;
+    let error_code = ApiError::from_result(client.authorize(Operation::Describe, Resource::Cluster)).error_code;
     Ok(wire::ListPartitionReassignmentsResponseData { error_code, ..Default::default() })
 }

@@ -2,59 +2,68 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use super::members::identity;
-use super::metadata::{FoundTopic, find_topic};
+use super::members::member_identity;
+use super::metadata::{TopicLookup, find_topic};
 use super::offsets::partition_in_epoch;
-use super::{LARGE, Request, Underway};
+use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture};
 use crate::client::OffsetAndMetadata;
 use crate::error::ErrorKind;
-use crate::group::Refusal;
+use crate::group::GroupError;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
-use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
-use crate::server::threads::Lane;
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, distinct, text, wire,
+};
+use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
 /// The first `OffsetFetch` version that can name several groups.
-const MANY_GROUPS: i16 = 8;
+const MULTI_GROUP_VERSION: i16 = 8;
 
 /// Maximum bytes of group ids that one request may write. Each committed offset is a record that repeats the id.
-const REPEATED_ID_MAX: usize = 4 << 20;
+const MAX_REPEATED_ID_BYTES: usize = 4 << 20;
 
 /// Maximum bytes of offset metadata in a response that may be built concurrently with others.
-const USUAL_METADATA_MAX: usize = 1 << 20;
+const MAX_SMALL_METADATA_BYTES: usize = 1 << 20;
 
 /// Commits offsets, and responds once they are as durable as the broker's settings require.
 pub(super) fn offset_commit(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::OffsetCommitRequestData,
 ) -> Result<wire::OffsetCommitResponseData, Disconnect> {
-    check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let allowed = client.check(Operation::Read, Resource::Group(request.group_id.as_str()));
+    check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    let allowed = client.authorize(Operation::Read, Resource::Group(request.group_id.as_str()));
     let mut offsets = Vec::new();
-    let topics = request.topics.iter().map(|asked| {
-        let topic = allowed.clone().and_then(|()| find_topic(client, Operation::Read, asked.name.as_str()));
-        let partitions = asked.partitions.iter().map(|asked| {
-            let offset = OffsetAndMetadata::new(asked.committed_offset).with_leader_epoch(asked.committed_leader_epoch);
-            let checked = to_commit(client, &topic, asked.partition_index, offset, &asked.committed_metadata);
-            let error_code = Refused::of(checked.map(|offset| offsets.push(offset))).error_code;
+    let topics = request.topics.iter().map(|requested| {
+        let topic = allowed.clone().and_then(|()| find_topic(client, Operation::Read, requested.name.as_str()));
+        let partitions = requested.partitions.iter().map(|requested| {
+            let offset =
+                OffsetAndMetadata::new(requested.committed_offset).with_leader_epoch(requested.committed_leader_epoch);
+            let checked = validate_partition_commit(
+                client,
+                &topic,
+                requested.partition_index,
+                offset,
+                &requested.committed_metadata,
+            );
+            let error_code = ApiError::from_result(checked.map(|offset| offsets.push(offset))).error_code;
             wire::OffsetCommitResponsePartition {
-                partition_index: asked.partition_index,
+                partition_index: requested.partition_index,
                 error_code,
                 ..Default::default()
             }
         });
         wire::OffsetCommitResponseTopic {
-            name: asked.name.clone(),
+            name: requested.name.clone(),
             partitions: partitions.collect(),
             ..Default::default()
         }
     });
     let mut topics: Vec<_> = topics.collect();
     if !offsets.is_empty() {
-        let error_code = Refused::of(commit(client, call, &request, &offsets)).error_code;
+        let error_code = ApiError::from_result(commit(client, header, &request, &offsets)).error_code;
         let passed =
             topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|partition| partition.error_code == 0);
         for partition in passed {
@@ -65,13 +74,13 @@ pub(super) fn offset_commit(
 }
 
 /// Validates the commit of one partition. A failure does not affect the request's other partitions.
-pub(super) fn to_commit(
+pub(super) fn validate_partition_commit(
     client: &Client,
-    topic: &FoundTopic,
+    topic: &TopicLookup,
     number: i32,
     offset: OffsetAndMetadata,
     metadata: &Option<KafkaString>,
-) -> Result<(TopicPartition, OffsetAndMetadata), Refused> {
+) -> Result<(TopicPartition, OffsetAndMetadata), ApiError> {
     let (partition, metadata) =
         (partition_in_epoch(topic, number, -1)?, metadata.as_ref().map_or("", KafkaString::as_str));
     if client.engine().config.get_offset_metadata_max_bytes() < metadata.len() {
@@ -80,53 +89,53 @@ pub(super) fn to_commit(
     Ok((partition.name().clone(), offset.with_metadata(metadata)))
 }
 
-pub(super) fn check_commit_size(group: &str, count: usize) -> Result<(), Refused> {
-    if group.len() * count <= REPEATED_ID_MAX { Ok(()) } else { Err(ErrorCode::InvalidCommitOffsetSize.into()) }
+pub(super) fn check_commit_size(group: &str, count: usize) -> Result<(), ApiError> {
+    if group.len() * count <= MAX_REPEATED_ID_BYTES { Ok(()) } else { Err(ErrorCode::InvalidCommitOffsetSize.into()) }
 }
 
 fn commit(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: &wire::OffsetCommitRequestData,
     offsets: &[(TopicPartition, OffsetAndMetadata)],
-) -> Result<(), Refused> {
+) -> Result<(), ApiError> {
     let group = request.group_id.as_str();
     check_commit_size(group, offsets.len())?;
-    let member = identity(&request.member_id, &request.group_instance_id, request.generation_id_or_member_epoch);
+    let member = member_identity(&request.member_id, &request.group_instance_id, request.generation_id_or_member_epoch);
     match client.engine().coordinator.commit_remote(group, &member, offsets) {
         // Follows Kafka's `OffsetMetadataManager.validateOffsetCommit`.
-        Err(Refusal::GroupIdNotFound) if call.version < 9 => Err(ErrorCode::IllegalGeneration.into()),
+        Err(GroupError::GroupIdNotFound) if header.version < 9 => Err(ErrorCode::IllegalGeneration.into()),
         outcome => Ok(outcome?),
     }
 }
 
 /// Handles `OffsetFetch`. A request whose response may be large runs in the queue for large responses.
-pub(super) fn offset_fetch(request: Request<'_>) -> Result<Underway, Disconnect> {
-    let is_usual = request.body.len() <= LARGE && {
+pub(super) fn offset_fetch(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
+    let is_small = request.body.len() <= LARGE_REQUEST_BYTES && {
         let len_max = request.client.engine().config.get_offset_metadata_max_bytes();
-        named_partitions(&request.call, &request.decode()?)
-            .is_some_and(|count| count.saturating_mul(len_max) <= USUAL_METADATA_MAX)
+        named_partitions(&request.header, &request.decode()?)
+            .is_some_and(|count| count.saturating_mul(len_max) <= MAX_SMALL_METADATA_BYTES)
     };
-    request.on(if is_usual { Lane::Members } else { Lane::Reports }, fetch_offsets)
+    request.run_in(if is_small { WorkQueue::Coordination } else { WorkQueue::LargeResponses }, fetch_offsets)
 }
 
 /// Returns the number of partitions that a request names, or `None` if it requests all partitions of a group.
-fn named_partitions(call: &Call, asked: &wire::OffsetFetchRequestData) -> Option<usize> {
-    if call.version < MANY_GROUPS {
-        return Some(asked.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum());
+fn named_partitions(header: &RequestHeader, requested: &wire::OffsetFetchRequestData) -> Option<usize> {
+    if header.version < MULTI_GROUP_VERSION {
+        return Some(requested.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum());
     }
     let of_group = |group: &wire::OffsetFetchRequestGroup| {
         Some(group.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>())
     };
-    asked.groups.iter().map(of_group).sum()
+    requested.groups.iter().map(of_group).sum()
 }
 
 fn fetch_offsets(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     mut request: wire::OffsetFetchRequestData,
 ) -> Result<wire::OffsetFetchResponseData, Disconnect> {
-    if call.version < MANY_GROUPS {
+    if header.version < MULTI_GROUP_VERSION {
         let topic = |wire::OffsetFetchRequestTopic { name, partition_indexes, .. }| wire::OffsetFetchRequestTopics {
             name,
             partition_indexes,
@@ -136,37 +145,43 @@ fn fetch_offsets(
         request.groups =
             vec![wire::OffsetFetchRequestGroup { group_id: request.group_id, topics, ..Default::default() }];
     }
-    let asked = distinct(request.groups, |group| group.group_id.clone())?;
-    check_count(
-        asked.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partition_indexes.len()),
+    let requested = distinct(request.groups, |group| group.group_id.clone())?;
+    check_item_count(
+        requested.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partition_indexes.len()),
     )?;
-    let mut groups = asked.iter().map(|group| fetch_group(client, group, request.require_stable));
-    if MANY_GROUPS <= call.version {
+    let mut groups = requested.iter().map(|group| fetch_group(client, group, request.require_stable));
+    if MULTI_GROUP_VERSION <= header.version {
         return Ok(wire::OffsetFetchResponseData { groups: groups.collect(), ..Default::default() });
     }
-    Ok(in_old_form(groups.next().unwrap_or_default()))
+    Ok(to_single_group_response(groups.next().unwrap_or_default()))
 }
 
 fn fetch_group(
     client: &Client,
-    asked: &wire::OffsetFetchRequestGroup,
+    requested: &wire::OffsetFetchRequestGroup,
     requires_stable: bool,
 ) -> wire::OffsetFetchResponseGroup {
-    let (coordinator, group) = (&client.engine().coordinator, asked.group_id.as_str());
-    let allowed = client.check(Operation::Describe, Resource::Group(group)).and_then(|()| {
-        let member_id = asked.member_id.as_ref().filter(|id| !id.is_empty());
-        Ok(member_id.map_or(Ok(()), |id| coordinator.check_fetch(group, &identity(id, &None, asked.member_epoch)))?)
+    let (coordinator, group) = (&client.engine().coordinator, requested.group_id.as_str());
+    let allowed = client.authorize(Operation::Describe, Resource::Group(group)).and_then(|()| {
+        let member_id = requested.member_id.as_ref().filter(|id| !id.is_empty());
+        Ok(member_id
+            .map_or(Ok(()), |id| coordinator.check_fetch(group, &member_identity(id, &None, requested.member_epoch)))?)
     });
-    let partitions = if allowed.is_ok() || asked.topics.is_some() { partitions_of(client, asked) } else { Vec::new() };
-    let unstable = if requires_stable { coordinator.unstable(group) } else { HashSet::new() };
+    let partitions = if allowed.is_ok() || requested.topics.is_some() {
+        requested_partitions(client, requested)
+    } else {
+        Vec::new()
+    };
+    let unstable = if requires_stable { coordinator.unstable_partitions(group) } else { HashSet::new() };
     let mut committed =
-        allowed.and_then(|()| coordinator.committed(group, &partitions).map_err(Refused::by_coordinator));
+        allowed.and_then(|()| coordinator.committed(group, &partitions).map_err(ApiError::from_coordinator));
     let mut offsets = committed.as_mut().map(std::mem::take).unwrap_or_default().into_iter();
     let outcome = committed.map(drop);
     let topics = partitions.chunk_by(|a, b| a.topic() == b.topic()).map(|partitions| {
         let name = partitions[0].topic();
         let error_code =
-            Refused::of(outcome.clone().and(client.check(Operation::Describe, Resource::Topic(name)))).error_code;
+            ApiError::from_result(outcome.clone().and(client.authorize(Operation::Describe, Resource::Topic(name))))
+                .error_code;
         let partitions = partitions.iter().map(|partition| {
             let is_unstable = error_code == 0 && unstable.contains(partition);
             let error_code = if is_unstable { ErrorCode::UnstableOffsetCommit.code() } else { error_code };
@@ -183,21 +198,21 @@ fn fetch_group(
         });
         wire::OffsetFetchResponseTopics { name: text(name), partitions: partitions.collect(), ..Default::default() }
     });
-    let (group_id, topics) = (asked.group_id.clone(), topics.collect());
+    let (group_id, topics) = (requested.group_id.clone(), topics.collect());
     wire::OffsetFetchResponseGroup {
         group_id,
         topics,
-        error_code: Refused::of(outcome).error_code,
+        error_code: ApiError::from_result(outcome).error_code,
         ..Default::default()
     }
 }
 
 /// Returns the requested partitions without duplicates. If none are named, returns all partitions with a commit that
 /// the client may describe.
-fn partitions_of(client: &Client, asked: &wire::OffsetFetchRequestGroup) -> Vec<TopicPartition> {
-    let Some(topics) = &asked.topics else {
-        let mut all = client.engine().coordinator.committed_partitions(asked.group_id.as_str());
-        all.retain(|partition| client.may(Operation::Describe, Resource::Topic(partition.topic())));
+fn requested_partitions(client: &Client, requested: &wire::OffsetFetchRequestGroup) -> Vec<TopicPartition> {
+    let Some(topics) = &requested.topics else {
+        let mut all = client.engine().coordinator.committed_partitions(requested.group_id.as_str());
+        all.retain(|partition| client.is_authorized(Operation::Describe, Resource::Topic(partition.topic())));
         return all;
     };
     let named = topics.iter().flat_map(|topic| {
@@ -209,7 +224,7 @@ fn partitions_of(client: &Client, asked: &wire::OffsetFetchRequestGroup) -> Vec<
     named.filter(|partition| seen.insert(partition.clone())).collect()
 }
 
-fn in_old_form(group: wire::OffsetFetchResponseGroup) -> wire::OffsetFetchResponseData {
+fn to_single_group_response(group: wire::OffsetFetchResponseGroup) -> wire::OffsetFetchResponseData {
     let topics = group.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|partition| wire::OffsetFetchResponsePartition {
             partition_index: partition.partition_index,
@@ -226,18 +241,18 @@ fn in_old_form(group: wire::OffsetFetchResponseGroup) -> wire::OffsetFetchRespon
 
 pub(super) fn offset_delete(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::OffsetDeleteRequestData,
 ) -> Result<wire::OffsetDeleteResponseData, Disconnect> {
-    check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let group = request.group_id.as_str();
-    let deleted = client.check(Operation::Delete, Resource::Group(group)).and_then(|()| {
+    let deleted = client.authorize(Operation::Delete, Resource::Group(group)).and_then(|()| {
         check_commit_size(group, request.topics.iter().map(|topic| topic.partitions.len()).sum())?;
         request.topics.iter().map(|topic| delete_offsets(client, group, topic)).collect()
     });
     Ok(match deleted {
         Ok(topics) => wire::OffsetDeleteResponseData { topics, ..Default::default() },
-        Err(Refused { error_code, .. }) => wire::OffsetDeleteResponseData { error_code, ..Default::default() },
+        Err(ApiError { error_code, .. }) => wire::OffsetDeleteResponseData { error_code, ..Default::default() },
     })
 }
 
@@ -245,22 +260,23 @@ pub(super) fn offset_delete(
 fn delete_offsets(
     client: &Client,
     group: &str,
-    asked: &wire::OffsetDeleteRequestTopic,
-) -> Result<wire::OffsetDeleteResponseTopic, Refused> {
-    let topic = find_topic(client, Operation::Read, asked.name.as_str());
-    let find = |asked: &wire::OffsetDeleteRequestPartition| partition_in_epoch(&topic, asked.partition_index, -1);
-    let names: Vec<_> = asked.partitions.iter().flat_map(find).map(|partition| partition.name().clone()).collect();
+    requested: &wire::OffsetDeleteRequestTopic,
+) -> Result<wire::OffsetDeleteResponseTopic, ApiError> {
+    let topic = find_topic(client, Operation::Read, requested.name.as_str());
+    let find =
+        |requested: &wire::OffsetDeleteRequestPartition| partition_in_epoch(&topic, requested.partition_index, -1);
+    let names: Vec<_> = requested.partitions.iter().flat_map(find).map(|partition| partition.name().clone()).collect();
     let deleted = match client.engine().coordinator.delete_offsets(group, &names) {
-        Err(error) if matches!(error.kind(), ErrorKind::GroupSubscribedToTopic { .. }) => Err(Refused::from(error)),
-        outcome => Ok(outcome.map_err(Refused::by_coordinator)?),
+        Err(error) if matches!(error.kind(), ErrorKind::GroupSubscribedToTopic { .. }) => Err(ApiError::from(error)),
+        outcome => Ok(outcome.map_err(ApiError::from_coordinator)?),
     };
-    let partitions = asked.partitions.iter().map(|asked| wire::OffsetDeleteResponsePartition {
-        partition_index: asked.partition_index,
-        error_code: Refused::of(find(asked).and(deleted.clone())).error_code,
+    let partitions = requested.partitions.iter().map(|requested| wire::OffsetDeleteResponsePartition {
+        partition_index: requested.partition_index,
+        error_code: ApiError::from_result(find(requested).and(deleted.clone())).error_code,
         ..Default::default()
     });
     Ok(wire::OffsetDeleteResponseTopic {
-        name: asked.name.clone(),
+        name: requested.name.clone(),
         partitions: partitions.collect(),
         ..Default::default()
     })

@@ -11,7 +11,9 @@ use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
 use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
-use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, distinct, text, wire,
+};
 
 // Kafka's `ConfigResource.Type`.
 const TOPIC: i8 = 2;
@@ -19,8 +21,8 @@ const BROKER: i8 = 4;
 const GROUP: i8 = 32;
 
 // Kafka's `ConfigSource`.
-const SET_FOR_TOPIC: i8 = 1;
-const SET_AT_START: i8 = 4;
+const DYNAMIC_TOPIC_CONFIG: i8 = 1;
+const STATIC_BROKER_CONFIG: i8 = 4;
 pub(super) const DEFAULT: i8 = 5;
 
 // Kafka's `AlterConfigOp.OpType`.
@@ -33,12 +35,13 @@ type Settings<'a> = BTreeMap<&'a str, String>;
 
 pub(super) fn describe_configs(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::DescribeConfigsRequestData,
 ) -> Result<wire::DescribeConfigsResponseData, Disconnect> {
-    let resources = distinct(request.resources, |asked| (asked.resource_type, asked.resource_name.clone()))?;
-    let results = resources.into_iter().map(|asked| {
-        let wire::DescribeConfigsResource { resource_type, resource_name, configuration_keys, .. } = asked;
+    let resources =
+        distinct(request.resources, |requested| (requested.resource_type, requested.resource_name.clone()))?;
+    let results = resources.into_iter().map(|requested| {
+        let wire::DescribeConfigsResource { resource_type, resource_name, configuration_keys, .. } = requested;
         let mut described = describe(client, resource_type, resource_name.as_str());
         let mut configs = described.as_mut().map(std::mem::take).unwrap_or_default();
         configs.retain(|entry| {
@@ -48,7 +51,7 @@ pub(super) fn describe_configs(
             let (name, value, source) = (entry.name.clone(), entry.value.clone(), entry.config_source);
             entry.synonyms = vec![wire::DescribeConfigsSynonym { name, value, source, ..Default::default() }];
         }
-        let Refused { error_code, error_message } = Refused::of(described);
+        let ApiError { error_code, error_message } = ApiError::from_result(described);
         wire::DescribeConfigsResult {
             error_code,
             error_message,
@@ -61,12 +64,12 @@ pub(super) fn describe_configs(
     Ok(wire::DescribeConfigsResponseData { results: results.collect(), ..Default::default() })
 }
 
-fn describe(client: &Client, kind: i8, name: &str) -> Result<Vec<Entry>, Refused> {
+fn describe(client: &Client, kind: i8, name: &str) -> Result<Vec<Entry>, ApiError> {
     match kind {
         TOPIC => Ok(describe_topic(client, find_topic(client, Operation::DescribeConfigs, name)?.config())),
         BROKER => describe_broker(client, name),
         GROUP => group_configs::describe(client, name),
-        _ => Err(Refused::new(ErrorCode::InvalidRequest, "this resource type has no configuration on this server")),
+        _ => Err(ApiError::new(ErrorCode::InvalidRequest, "this resource type has no configuration on this server")),
     }
 }
 
@@ -75,16 +78,16 @@ pub(super) fn describe_topic(client: &Client, config: &TopicConfig) -> Vec<Entry
     let all = |config: &TopicConfig| {
         config.to_properties().into_iter().chain([("min.insync.replicas", "1".into())]).collect()
     };
-    entries(all(config), &all(client.node.config.get_topic_defaults()), SET_FOR_TOPIC)
+    entries(all(config), &all(client.node.config.get_topic_defaults()), DYNAMIC_TOPIC_CONFIG)
 }
 
-fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, Refused> {
-    client.check(Operation::DescribeConfigs, Resource::Cluster)?;
+fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, ApiError> {
+    client.authorize(Operation::DescribeConfigs, Resource::Cluster)?;
     let id = client.node.id.to_string();
     if name.is_empty() {
         return Ok(Vec::new()); // the cluster-wide dynamic settings: there are none
     } else if name != id {
-        return Err(Refused::new(ErrorCode::InvalidRequest, format!("unknown broker: the only broker has id {id}")));
+        return Err(ApiError::new(ErrorCode::InvalidRequest, format!("unknown broker: the only broker has id {id}")));
     }
     let all = |broker: &BrokerConfig, server: &ServerConfig| {
         let fixed = [("node.id", id.clone()), ("broker.id", id.clone()), ("default.replication.factor", "1".into())];
@@ -93,7 +96,7 @@ fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, Refused> {
     let defaults = all(&BrokerConfig::new(), &ServerConfig::new());
     let mut settings: Settings<'_> = all(&client.engine().config, &client.node.config);
     settings.entry("advertised.listeners").or_insert_with(|| client.server_address.to_string());
-    Ok(entries(settings, &defaults, SET_AT_START))
+    Ok(entries(settings, &defaults, STATIC_BROKER_CONFIG))
 }
 
 /// Converts settings to response entries. A value that differs from its default is attributed to `source`.
@@ -103,7 +106,7 @@ fn entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> 
         config_source: if defaults.get(name) == Some(&value) { DEFAULT } else { source },
         name: KafkaString::from_static(name),
         value: Some(text(value)),
-        read_only: source == SET_AT_START,
+        read_only: source == STATIC_BROKER_CONFIG,
         ..Default::default()
     };
     settings.into_iter().map(entry).collect()
@@ -128,16 +131,17 @@ fn type_of(name: &str, value: &str) -> i8 {
 /// Replaces all settings of each resource.
 pub(super) fn alter_configs(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::AlterConfigsRequestData,
 ) -> Result<wire::AlterConfigsResponseData, Disconnect> {
     use wire::alter_configs_response::AlterConfigsResourceResponse as Response;
-    check_count(request.resources.iter().map(|asked| asked.configs.len()))?;
-    let responses = request.resources.into_iter().map(|asked| {
-        let (resource_type, resource_name) = (asked.resource_type, asked.resource_name);
-        let change = |_: &_| with_settings(client, asked.configs.iter().map(|config| (&config.name, &config.value)));
+    check_item_count(request.resources.iter().map(|requested| requested.configs.len()))?;
+    let responses = request.resources.into_iter().map(|requested| {
+        let (resource_type, resource_name) = (requested.resource_type, requested.resource_name);
+        let change =
+            |_: &_| with_settings(client, requested.configs.iter().map(|config| (&config.name, &config.value)));
         let altered = alter(client, resource_type, resource_name.as_str(), request.validate_only, change);
-        let Refused { error_code, error_message } = Refused::of(altered);
+        let ApiError { error_code, error_message } = ApiError::from_result(altered);
         Response { error_code, error_message, resource_type, resource_name, ..Default::default() }
     });
     Ok(wire::AlterConfigsResponseData { responses: responses.collect(), ..Default::default() })
@@ -146,19 +150,19 @@ pub(super) fn alter_configs(
 /// Changes individual settings of each resource.
 pub(super) fn incremental_alter_configs(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::IncrementalAlterConfigsRequestData,
 ) -> Result<wire::IncrementalAlterConfigsResponseData, Disconnect> {
     use wire::incremental_alter_configs_response::AlterConfigsResourceResponse as Response;
-    check_count(request.resources.iter().map(|asked| asked.configs.len()))?;
-    let responses = request.resources.into_iter().map(|asked| {
-        let (resource_type, resource_name) = (asked.resource_type, asked.resource_name);
-        let change = |present: &_| with_changes(client, present, &asked.configs);
+    check_item_count(request.resources.iter().map(|requested| requested.configs.len()))?;
+    let responses = request.resources.into_iter().map(|requested| {
+        let (resource_type, resource_name) = (requested.resource_type, requested.resource_name);
+        let change = |current: &_| with_changes(client, current, &requested.configs);
         let altered = match resource_type {
-            GROUP => group_configs::alter(client, resource_name.as_str(), &asked.configs, request.validate_only),
+            GROUP => group_configs::alter(client, resource_name.as_str(), &requested.configs, request.validate_only),
             _ => alter(client, resource_type, resource_name.as_str(), request.validate_only, change),
         };
-        let Refused { error_code, error_message } = Refused::of(altered);
+        let ApiError { error_code, error_message } = ApiError::from_result(altered);
         Response { error_code, error_message, resource_type, resource_name, ..Default::default() }
     });
     Ok(wire::IncrementalAlterConfigsResponseData { responses: responses.collect(), ..Default::default() })
@@ -169,19 +173,19 @@ fn alter(
     kind: i8,
     name: &str,
     validate_only: bool,
-    change: impl FnOnce(&TopicConfig) -> Result<TopicConfig, Refused>,
-) -> Result<(), Refused> {
+    change: impl FnOnce(&TopicConfig) -> Result<TopicConfig, ApiError>,
+) -> Result<(), ApiError> {
     if kind == GROUP {
-        return Err(Refused::new(
+        return Err(ApiError::new(
             ErrorCode::InvalidRequest,
             "group settings can only be changed with IncrementalAlterConfigs",
         ));
     }
     if kind != TOPIC {
-        return Err(Refused::new(ErrorCode::InvalidRequest, "these settings cannot be changed while the server runs"));
+        return Err(ApiError::new(ErrorCode::InvalidRequest, "these settings cannot be changed while the server runs"));
     }
     let config = change(find_topic(client, Operation::AlterConfigs, name)?.config())?;
-    client.engine().check_change(name)?;
+    client.engine().check_topic_is_mutable(name)?;
     if !validate_only {
         client.engine().alter_topic(name, config)?;
     }
@@ -192,27 +196,27 @@ fn alter(
 pub(super) fn with_settings<'a>(
     client: &Client,
     given: impl Iterator<Item = (&'a KafkaString, &'a Option<KafkaString>)>,
-) -> Result<TopicConfig, Refused> {
+) -> Result<TopicConfig, ApiError> {
     let mut settings = Settings::from_iter(client.node.config.get_topic_defaults().to_properties());
     for (name, value) in given {
-        settings.insert(name.as_str(), value.as_ref().ok_or_else(|| no_value(name))?.to_string());
+        settings.insert(name.as_str(), value.as_ref().ok_or_else(|| missing_value_error(name))?.to_string());
     }
-    read(&settings)
+    parse_topic_config(&settings)
 }
 
-fn with_changes(client: &Client, present: &TopicConfig, changes: &[AlterableConfig]) -> Result<TopicConfig, Refused> {
+fn with_changes(client: &Client, current: &TopicConfig, changes: &[AlterableConfig]) -> Result<TopicConfig, ApiError> {
     let defaults = Settings::from_iter(client.node.config.get_topic_defaults().to_properties());
-    let mut settings = Settings::from_iter(present.to_properties());
+    let mut settings = Settings::from_iter(current.to_properties());
     let mut seen = std::collections::HashSet::new();
     for change in changes {
         let name = change.name.as_str();
         if !seen.insert(name) {
-            return Err(Refused::new(ErrorCode::InvalidRequest, format!("{name} is changed more than once")));
+            return Err(ApiError::new(ErrorCode::InvalidRequest, format!("{name} is changed more than once")));
         }
         let former = settings.remove(name).unwrap_or_default();
         let value = match (change.config_operation, change.value.as_ref().map(KafkaString::as_str)) {
             (DELETE, _) => defaults.get(name).cloned(),
-            (_, None) => return Err(no_value(&change.name)),
+            (_, None) => return Err(missing_value_error(&change.name)),
             (SET, Some(value)) => Some(value.to_owned()),
             // `cleanup.policy` is the only list-valued topic setting.
             (operation @ (APPEND | SUBTRACT), Some(value)) if name == "cleanup.policy" => {
@@ -221,43 +225,44 @@ fn with_changes(client: &Client, present: &TopicConfig, changes: &[AlterableConf
                 list.extend(given.into_iter().filter(|_| operation == APPEND));
                 Some(list.join(","))
             }
-            _ => return Err(Refused::new(ErrorCode::InvalidConfig, format!("{name} can only be set or deleted"))),
+            _ => return Err(ApiError::new(ErrorCode::InvalidConfig, format!("{name} can only be set or deleted"))),
         };
         settings.extend(value.map(|value| (name, value)));
     }
-    read(&settings)
+    parse_topic_config(&settings)
 }
 
-fn read(settings: &Settings<'_>) -> Result<TopicConfig, Refused> {
+fn parse_topic_config(settings: &Settings<'_>) -> Result<TopicConfig, ApiError> {
     Ok(TopicConfig::from_properties(settings.iter().map(|(name, value)| (*name, value.as_str())))?)
 }
 
-fn no_value(name: &KafkaString) -> Refused {
-    Refused::new(ErrorCode::InvalidConfig, format!("{name} needs a value"))
+fn missing_value_error(name: &KafkaString) -> ApiError {
+    ApiError::new(ErrorCode::InvalidConfig, format!("{name} needs a value"))
 }
 
 pub(super) fn list_config_resources(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::ListConfigResourcesRequestData,
 ) -> Result<wire::ListConfigResourcesResponseData, Disconnect> {
-    let allowed = client.check(Operation::DescribeConfigs, Resource::Cluster);
+    let allowed = client.authorize(Operation::DescribeConfigs, Resource::Cluster);
     let kinds = &request.resource_types;
     // Version 0 lists only client metrics subscriptions, and this server has none.
-    let is_asked = |kind| allowed.is_ok() && 0 < call.version && (kinds.is_empty() || kinds.contains(&kind));
+    let is_requested = |kind| allowed.is_ok() && 0 < header.version && (kinds.is_empty() || kinds.contains(&kind));
     let resource = |resource_type, name: &str| wire::ConfigResource {
         resource_type,
         resource_name: text(name),
         ..Default::default()
     };
-    let mut config_resources = Vec::from_iter(is_asked(BROKER).then(|| resource(BROKER, &client.node.id.to_string())));
-    if is_asked(TOPIC) {
+    let mut config_resources =
+        Vec::from_iter(is_requested(BROKER).then(|| resource(BROKER, &client.node.id.to_string())));
+    if is_requested(TOPIC) {
         config_resources.extend(visible_topics(client).map(|topic| resource(TOPIC, topic.name())));
     }
-    if is_asked(GROUP) {
+    if is_requested(GROUP) {
         config_resources
-            .extend(client.engine().shares.with_settings().iter().flatten().map(|group| resource(GROUP, group)));
+            .extend(client.engine().shares.groups_with_settings().iter().flatten().map(|group| resource(GROUP, group)));
     }
-    let error_code = Refused::of(allowed).error_code;
+    let error_code = ApiError::from_result(allowed).error_code;
     Ok(wire::ListConfigResourcesResponseData { error_code, config_resources, ..Default::default() })
 }

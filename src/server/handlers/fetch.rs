@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::metadata::{find_topic, find_topic_by_id};
 use super::offsets::{isolation_level, partition_in_epoch};
-use super::{Request, Underway, at_once, millis};
+use super::{Request, ResponseFuture, millis, ready_response};
 use crate::config::IsolationLevel;
 use crate::error::Error;
 use crate::log::Fetched;
@@ -18,33 +18,35 @@ use crate::record::{Batches, Compression};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::fetch_request::{FetchPartition, FetchRequestData, FetchTopic};
-use crate::server::protocol::{Answer, Call, Disconnect, ErrorCode, Refused, Writing, check_count, wire};
-use crate::server::threads::Lane;
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, RequestHeader, Response, ResponseBuilder, check_item_count, wire,
+};
+use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Fetcher, Partition};
 use crate::types::Offset;
 
 /// The first `Fetch` version that identifies topics by id.
-const BY_ID: i16 = 13;
+const TOPIC_ID_VERSION: i16 = 13;
 
 /// The first `Fetch` version whose clients can read zstd batches.
-const WITH_ZSTD: i16 = 10;
+const ZSTD_VERSION: i16 = 10;
 
 /// For responses of at least this size, a blocking thread first loads uncached data into the page cache.
-const MAY_BE_COLD: usize = 64 << 10;
+const PREFETCH_THRESHOLD_BYTES: usize = 64 << 10;
 
 /// Maximum bytes of batches in a response if the log is not memory-mapped, so that they must be copied into memory.
-const COPIED_MAX: usize = 1 << 20;
+const MAX_UNMAPPED_RESPONSE_BYTES: usize = 1 << 20;
 
 /// A requested topic, identified as in the request, with the plan for each of its partitions.
-struct Wanted {
+struct TopicFetchPlan {
     name: String,
     id: Uuid,
-    parts: Vec<(i32, Part)>,
+    parts: Vec<(i32, PartitionFetchPlan)>,
 }
 
-enum Part {
-    Refused(i16),
+enum PartitionFetchPlan {
+    Failed(i16),
     /// The client's log has diverged: it has read records of `epoch` past `end` that no longer exist.
     Diverged {
         epoch: i32,
@@ -54,98 +56,107 @@ enum Part {
     Read(Arc<Partition>, Offset, usize),
 }
 
-impl Wanted {
+impl TopicFetchPlan {
     /// Checks again that the client may read the topic, because the ACLs can change while a fetch waits.
-    fn check_again(&self, client: &Client) -> Result<(), Refused> {
+    fn reauthorize(&self, client: &Client) -> Result<(), ApiError> {
         let topic = self.parts.iter().find_map(|(_, part)| match part {
-            Part::Read(partition, ..) => Some(partition.name().topic()),
+            PartitionFetchPlan::Read(partition, ..) => Some(partition.name().topic()),
             _ => None,
         });
-        topic.map_or(Ok(()), |topic| client.check(Operation::Read, Resource::Topic(topic)))
+        topic.map_or(Ok(()), |topic| client.authorize(Operation::Read, Resource::Topic(topic)))
     }
 }
 
-pub(super) async fn fetch(request: Request<'_>) -> Result<Underway, Disconnect> {
-    request.apart(begin).await
+pub(super) async fn fetch(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
+    request.decode_with(start_fetch).await
 }
 
-fn begin(request: &Request<'_>) -> Result<Underway, Disconnect> {
-    let asked: FetchRequestData = request.decode()?;
-    let (client, call) = (Arc::clone(&request.client), request.call.clone());
-    check_count(asked.topics.iter().map(|topic| topic.partitions.len()))?;
-    if 0 < asked.session_epoch {
+fn start_fetch(request: &Request<'_>) -> Result<ResponseFuture, Disconnect> {
+    let requested: FetchRequestData = request.decode()?;
+    let (client, header) = (Arc::clone(&request.client), request.header.clone());
+    check_item_count(requested.topics.iter().map(|topic| topic.partitions.len()))?;
+    if 0 < requested.session_epoch {
         let error_code = ErrorCode::FetchSessionIdNotFound.code();
-        return Answer::to(&call, &wire::FetchResponseData { error_code, ..Default::default() }).map(at_once);
+        return Response::encode(&header, &wire::FetchResponseData { error_code, ..Default::default() })
+            .map(ready_response);
     }
     let mut seen = HashMap::new();
-    let topics = asked
+    let topics = requested
         .topics
         .iter()
-        .map(|topic| plan(&client, &call, topic, seen.entry((topic.topic.as_str(), topic.topic_id)).or_default()));
+        .map(|topic| plan(&client, &header, topic, seen.entry((topic.topic.as_str(), topic.topic_id)).or_default()));
     let topics: Vec<_> = topics.collect();
-    let mut fetcher = fetcher(&client, &asked, &topics);
-    let level = isolation_level(asked.isolation_level);
+    let mut fetcher = fetcher(&client, &requested, &topics);
+    let level = isolation_level(requested.isolation_level);
     Ok(Box::pin(async move {
         let found = if client.engine().topics.reads_from_maps() {
             let found = fetcher.fetch_async().await;
             warm_up(&client, &found).await?;
             found
         } else {
-            client.node.lanes.await_here(Lane::Reads, fetcher.fetch_async()).await
+            client.node.work_queues.await_blocking(WorkQueue::DiskReads, fetcher.fetch_async()).await
         };
-        write(&client, &call, &topics, found, level)
+        write_response(&client, &header, &topics, found, level)
     }))
 }
 
 /// Resolves the requested partitions of a topic. Partitions that are already in `seen` are skipped.
-fn plan(client: &Client, call: &Call, asked: &FetchTopic, seen: &mut HashSet<i32>) -> Wanted {
-    let (name, id) = (asked.topic.as_str(), *asked.topic_id.inner());
-    let topic = match BY_ID <= call.version {
-        true => find_topic_by_id(client, Operation::Read, asked.topic_id),
+fn plan(client: &Client, header: &RequestHeader, requested: &FetchTopic, seen: &mut HashSet<i32>) -> TopicFetchPlan {
+    let (name, id) = (requested.topic.as_str(), *requested.topic_id.inner());
+    let topic = match TOPIC_ID_VERSION <= header.version {
+        true => find_topic_by_id(client, Operation::Read, requested.topic_id),
         false => find_topic(client, Operation::Read, name),
     };
-    let part = |asked: &FetchPartition| {
-        let partition = partition_in_epoch(&topic, asked.partition, asked.current_leader_epoch)?;
+    let part = |requested: &FetchPartition| {
+        let partition = partition_in_epoch(&topic, requested.partition, requested.current_leader_epoch)?;
         // Detect divergence as in KIP-595 and Kafka's `Partition.fetchRecords`.
-        if 0 <= asked.last_fetched_epoch {
+        if 0 <= requested.last_fetched_epoch {
             let (epoch, end) =
-                partition.log()?.end_of_epoch(asked.last_fetched_epoch).ok_or(ErrorCode::OffsetOutOfRange)?;
-            if epoch < asked.last_fetched_epoch || end < asked.fetch_offset {
-                return Ok(Part::Diverged { epoch, end });
+                partition.log()?.end_of_epoch(requested.last_fetched_epoch).ok_or(ErrorCode::OffsetOutOfRange)?;
+            if epoch < requested.last_fetched_epoch || end < requested.fetch_offset {
+                return Ok(PartitionFetchPlan::Diverged { epoch, end });
             }
         }
-        Ok(Part::Read(partition, asked.fetch_offset, size(asked.partition_max_bytes)))
+        Ok(PartitionFetchPlan::Read(
+            partition,
+            requested.fetch_offset,
+            non_negative_size(requested.partition_max_bytes),
+        ))
     };
-    let to_failed_plan = |refused: Refused| Part::Refused(refused.error_code);
-    let new = asked.partitions.iter().filter(|asked| seen.insert(asked.partition));
-    Wanted {
+    let to_failed_plan = |api_error: ApiError| PartitionFetchPlan::Failed(api_error.error_code);
+    let new = requested.partitions.iter().filter(|requested| seen.insert(requested.partition));
+    TopicFetchPlan {
         name: name.to_owned(),
         id,
-        parts: new.map(|asked| (asked.partition, part(asked).unwrap_or_else(to_failed_plan))).collect(),
+        parts: new.map(|requested| (requested.partition, part(requested).unwrap_or_else(to_failed_plan))).collect(),
     }
 }
 
-fn fetcher(client: &Client, asked: &FetchRequestData, topics: &[Wanted]) -> Fetcher {
+fn fetcher(client: &Client, requested: &FetchRequestData, topics: &[TopicFetchPlan]) -> Fetcher {
     let parts = topics.iter().flat_map(|topic| &topic.parts).map(|(_, part)| part);
-    let may_wait =
-        parts.clone().all(|part| matches!(part, Part::Read(..))) && topics.iter().all(|topic| !topic.parts.is_empty());
+    let may_wait = parts.clone().all(|part| matches!(part, PartitionFetchPlan::Read(..)))
+        && topics.iter().all(|topic| !topic.parts.is_empty());
     let wait_max = if may_wait { client.node.config.get_connections_max_idle() } else { Duration::ZERO };
     let is_mapped = client.engine().topics.reads_from_maps();
     let options = FetchOptions::new()
-        .min_bytes(size(asked.min_bytes))
-        .max_bytes(size(asked.max_bytes).min(if is_mapped { usize::MAX } else { COPIED_MAX }))
-        .max_wait(millis(asked.max_wait_ms).min(wait_max))
-        .isolation_level(isolation_level(asked.isolation_level));
+        .min_bytes(non_negative_size(requested.min_bytes))
+        .max_bytes(non_negative_size(requested.max_bytes).min(if is_mapped {
+            usize::MAX
+        } else {
+            MAX_UNMAPPED_RESPONSE_BYTES
+        }))
+        .max_wait(millis(requested.max_wait_ms).min(wait_max))
+        .isolation_level(isolation_level(requested.isolation_level));
     let mut fetcher = Fetcher::new(options);
     for part in parts {
-        if let Part::Read(partition, offset, bytes_max) = part {
+        if let PartitionFetchPlan::Read(partition, offset, bytes_max) = part {
             fetcher.add_with_limit(Arc::clone(partition), *offset, *bytes_max);
         }
     }
     fetcher
 }
 
-fn size(bytes: i32) -> usize {
+fn non_negative_size(bytes: i32) -> usize {
     usize::try_from(bytes).unwrap_or(0)
 }
 
@@ -153,10 +164,10 @@ fn size(bytes: i32) -> usize {
 /// the disk.
 async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Result<(), Disconnect> {
     let found = found.iter().flatten().filter(|fetched| !fetched.is_empty());
-    if found.clone().map(Fetched::len).sum::<usize>() < MAY_BE_COLD {
+    if found.clone().map(Fetched::len).sum::<usize>() < PREFETCH_THRESHOLD_BYTES {
         return Ok(());
     }
-    let cold = found.filter(|fetched| !fetched.are_samples_cached(MAY_BE_COLD)).filter_map(|fetched| {
+    let cold = found.filter(|fetched| !fetched.are_samples_cached(PREFETCH_THRESHOLD_BYTES)).filter_map(|fetched| {
         let partition = client.engine().topics.partition(fetched.partition()).ok()?;
         Some((partition, fetched.offset(), fetched.len()))
     });
@@ -169,25 +180,25 @@ async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Resu
             let _ = partition.warm_up(offset, len); // an error will recur when sending
         }
     };
-    client.wait_for(Lane::Reads, read).await
+    client.run_blocking(WorkQueue::DiskReads, read).await
 }
 
 /// Returns the fetched batches and the number of their bytes to send. A client without zstd support gets only the
 /// batches before the first zstd batch.
-fn sendable(call: &Call, found: Result<Fetched, Error>) -> Result<(Fetched, usize), Refused> {
+fn sendable(header: &RequestHeader, found: Result<Fetched, Error>) -> Result<(Fetched, usize), ApiError> {
     let fetched = found?;
     let len = fetched.decided_len()?;
-    if WITH_ZSTD <= call.version {
+    if ZSTD_VERSION <= header.version {
         return Ok((fetched, len));
     }
-    match before_zstd(&fetched) {
+    match bytes_before_zstd(&fetched) {
         Some(0) => Err(ErrorCode::UnsupportedCompressionType.into()),
         before => Ok((fetched, before.map_or(len, |before| before.min(len)))),
     }
 }
 
 /// Returns the number of bytes before the first zstd batch, or `None` if there is none.
-fn before_zstd(fetched: &Fetched) -> Option<usize> {
+fn bytes_before_zstd(fetched: &Fetched) -> Option<usize> {
     let mut before = 0;
     for slice in fetched.slices() {
         for (_, batch) in Batches::new(&slice).map_while(Result::ok) {
@@ -200,70 +211,70 @@ fn before_zstd(fetched: &Fetched) -> Option<usize> {
     None
 }
 
-fn write(
+fn write_response(
     client: &Client,
-    call: &Call,
-    topics: &[Wanted],
+    header: &RequestHeader,
+    topics: &[TopicFetchPlan],
     found: Vec<Result<Fetched, Error>>,
     level: IsolationLevel,
-) -> Result<Answer, Disconnect> {
-    let (mut writing, mut found) = (Writing::new(call), found.into_iter());
-    let mut fields = writing.fields();
+) -> Result<Response, Disconnect> {
+    let (mut builder, mut found) = (ResponseBuilder::new(header), found.into_iter());
+    let mut fields = builder.fields();
     fields.i32(0); // throttle_time_ms
-    if 7 <= call.version {
+    if 7 <= header.version {
         fields.i16(0);
         fields.i32(0); // session_id: no session
     }
     fields.array_count(topics.len())?;
     for topic in topics {
-        match BY_ID <= call.version {
-            true => writing.fields().uuid(topic.id),
-            false => writing.fields().string(&topic.name)?,
+        match TOPIC_ID_VERSION <= header.version {
+            true => builder.fields().uuid(topic.id),
+            false => builder.fields().string(&topic.name)?,
         }
-        writing.fields().array_count(topic.parts.len())?;
-        let allowed = topic.check_again(client);
+        builder.fields().array_count(topic.parts.len())?;
+        let allowed = topic.reauthorize(client);
         for (number, part) in &topic.parts {
             let outcome = match part {
-                Part::Refused(code) => Err(*code),
-                Part::Diverged { .. } => Ok(None),
-                Part::Read(..) => {
-                    let outcome = found.next().map(|found| allowed.clone().and_then(|()| sendable(call, found)));
-                    outcome.transpose().map_err(|refused| refused.error_code)
+                PartitionFetchPlan::Failed(code) => Err(*code),
+                PartitionFetchPlan::Diverged { .. } => Ok(None),
+                PartitionFetchPlan::Read(..) => {
+                    let outcome = found.next().map(|found| allowed.clone().and_then(|()| sendable(header, found)));
+                    outcome.transpose().map_err(|api_error| api_error.error_code)
                 }
             };
-            writing.fields().i32(*number);
-            writing.fields().i16(*outcome.as_ref().err().unwrap_or(&0));
-            write_batches(&mut writing, call, outcome.ok().flatten().as_ref(), level)?;
+            builder.fields().i32(*number);
+            builder.fields().i16(*outcome.as_ref().err().unwrap_or(&0));
+            write_batches(&mut builder, header, outcome.ok().flatten().as_ref(), level)?;
             match part {
-                Part::Diverged { epoch, end } => {
+                PartitionFetchPlan::Diverged { epoch, end } => {
                     let diverging = [&epoch.to_be_bytes()[..], &end.to_be_bytes(), &[0]].concat();
-                    writing.fields().end_of_struct(&[(0, &diverging)])?;
+                    builder.fields().end_of_struct(&[(0, &diverging)])?;
                 }
-                _ => writing.fields().end_of_struct(&[])?,
+                _ => builder.fields().end_of_struct(&[])?,
             }
         }
-        writing.fields().end_of_struct(&[])?;
+        builder.fields().end_of_struct(&[])?;
     }
-    writing.fields().end_of_struct(&[])?;
-    writing.finish()
+    builder.fields().end_of_struct(&[])?;
+    builder.finish()
 }
 
 /// Writes a partition's offsets, aborted transactions and batches. `found` holds the fetch result and the number of
 /// bytes to send.
 fn write_batches(
-    writing: &mut Writing,
-    call: &Call,
+    builder: &mut ResponseBuilder,
+    header: &RequestHeader,
     found: Option<&(Fetched, usize)>,
     level: IsolationLevel,
 ) -> Result<(), Disconnect> {
     let (fetched, len) = found.map_or((None, 0), |(fetched, len)| (Some(fetched), *len));
-    let mut fields = writing.fields();
+    let mut fields = builder.fields();
     fields.optional_i64(fetched.map(Fetched::high_watermark));
     fields.optional_i64(fetched.map(Fetched::last_stable_offset));
-    if 5 <= call.version {
+    if 5 <= header.version {
         fields.optional_i64(fetched.map(Fetched::log_start));
     }
-    match (fetched.filter(|_| level == IsolationLevel::ReadCommitted), call.encoding()) {
+    match (fetched.filter(|_| level == IsolationLevel::ReadCommitted), header.encoding()) {
         (None, Encoding::Flexible) => fields.i8(0),
         (None, Encoding::Classic) => fields.i32(-1),
         (Some(fetched), _) => {
@@ -276,12 +287,12 @@ fn write_batches(
             }
         }
     }
-    if 11 <= call.version {
+    if 11 <= header.version {
         fields.i32(-1); // preferred_read_replica: none
     }
     fields.array_count(len)?;
     if let Some(fetched) = fetched {
-        writing.add_fetched(fetched, len);
+        builder.add_fetched(fetched, len);
     }
     Ok(())
 }

@@ -1,25 +1,27 @@
 //! Handlers for group administration: listing, describing and deleting groups.
 
 use crate::group::GroupState;
-use crate::group::wire::{GroupMetadata, Members};
+use crate::group::wire::{GroupMembership, GroupMetadata};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::describe_groups_response::{DescribedGroup, DescribedGroupMember};
-use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, distinct, text, wire,
+};
 
 pub(super) fn list_groups(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::ListGroupsRequestData,
 ) -> Result<wire::ListGroupsResponseData, Disconnect> {
-    check_count([request.states_filter.len(), request.types_filter.len()])?;
+    check_item_count([request.states_filter.len(), request.types_filter.len()])?;
     let passes = |filter: &[KafkaString], value: &str| {
-        filter.is_empty() || filter.iter().any(|wanted| wanted.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
+        filter.is_empty() || filter.iter().any(|entry| entry.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
     };
-    let sees_all = client.may(Operation::Describe, Resource::Cluster);
+    let sees_all = client.is_authorized(Operation::Describe, Resource::Cluster);
     let groups = client.engine().groups().into_iter().filter_map(|group| {
         let (state, kind) = (group.state.to_string(), client.engine().coordinator.group_type(&group.group)?);
-        let is_visible = sees_all || client.may(Operation::Describe, Resource::Group(&group.group));
+        let is_visible = sees_all || client.is_authorized(Operation::Describe, Resource::Group(&group.group));
         (is_visible && passes(&request.states_filter, &state) && passes(&request.types_filter, kind)).then(|| {
             wire::ListedGroup {
                 group_id: text(group.group),
@@ -36,28 +38,28 @@ pub(super) fn list_groups(
 /// Describes classic groups.
 pub(super) fn describe_groups(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::DescribeGroupsRequestData,
 ) -> Result<wire::DescribeGroupsResponseData, Disconnect> {
     let groups = distinct(request.groups, KafkaString::clone)?.into_iter().map(|group_id| {
         let group =
-            describe(client, call, group_id.as_str()).unwrap_or_else(|Refused { error_code, error_message }| {
+            describe(client, header, group_id.as_str()).unwrap_or_else(|ApiError { error_code, error_message }| {
                 DescribedGroup { error_code, error_message, ..in_state(GroupState::Dead) }
             });
         let authorized_operations =
-            client.operations(Resource::Group(group_id.as_str()), request.include_authorized_operations);
+            client.authorized_operations(Resource::Group(group_id.as_str()), request.include_authorized_operations);
         DescribedGroup { group_id, authorized_operations, ..group }
     });
     Ok(wire::DescribeGroupsResponseData { groups: groups.collect(), ..Default::default() })
 }
 
-fn describe(client: &Client, call: &Call, name: &str) -> Result<DescribedGroup, Refused> {
-    client.check(Operation::Describe, Resource::Group(name))?;
+fn describe(client: &Client, header: &RequestHeader, name: &str) -> Result<DescribedGroup, ApiError> {
+    client.authorize(Operation::Describe, Resource::Group(name))?;
     match client.engine().coordinator.members(name) {
-        Some(Members::Classic(state, group)) => Ok(describe_classic(state, group)),
-        Some(Members::Nobody) => Ok(in_state(GroupState::Empty)),
-        _ if call.version < 6 => Ok(in_state(GroupState::Dead)),
-        _ => Err(Refused::new(
+        Some(GroupMembership::Classic(state, group)) => Ok(describe_classic(state, group)),
+        Some(GroupMembership::OffsetsOnly) => Ok(in_state(GroupState::Empty)),
+        _ if header.version < 6 => Ok(in_state(GroupState::Dead)),
+        _ => Err(ApiError::new(
             ErrorCode::GroupIdNotFound,
             format!("group {name} does not exist, or is not of type classic"),
         )),
@@ -67,14 +69,14 @@ fn describe(client: &Client, call: &Call, name: &str) -> Result<DescribedGroup, 
 /// Describes a classic group. Its protocol, subscriptions and assignments are included only while it is stable.
 fn describe_classic(state: GroupState, group: GroupMetadata) -> DescribedGroup {
     let is_stable = state == GroupState::Stable;
-    let agreed = |bytes: Vec<u8>| if is_stable { bytes.into() } else { Default::default() };
+    let if_stable = |bytes: Vec<u8>| if is_stable { bytes.into() } else { Default::default() };
     let members = group.members.into_iter().map(|member| DescribedGroupMember {
         member_id: text(member.member_id),
         group_instance_id: member.instance_id.map(text),
         client_id: text(member.client_id),
         client_host: text(member.client_host),
-        member_metadata: agreed(member.subscription),
-        member_assignment: agreed(member.assignment),
+        member_metadata: if_stable(member.subscription),
+        member_assignment: if_stable(member.assignment),
         ..Default::default()
     });
     DescribedGroup {
@@ -91,14 +93,18 @@ fn in_state(state: GroupState) -> DescribedGroup {
 
 pub(super) fn delete_groups(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::DeleteGroupsRequestData,
 ) -> Result<wire::DeleteGroupsResponseData, Disconnect> {
     let results = distinct(request.groups_names, KafkaString::clone)?.into_iter().map(|group_id| {
-        let allowed = client.check(Operation::Delete, Resource::Group(group_id.as_str()));
+        let allowed = client.authorize(Operation::Delete, Resource::Group(group_id.as_str()));
         let deleted =
-            allowed.and_then(|()| client.engine().delete_group(group_id.as_str()).map_err(Refused::by_coordinator));
-        wire::DeletableGroupResult { group_id, error_code: Refused::of(deleted).error_code, ..Default::default() }
+            allowed.and_then(|()| client.engine().delete_group(group_id.as_str()).map_err(ApiError::from_coordinator));
+        wire::DeletableGroupResult {
+            group_id,
+            error_code: ApiError::from_result(deleted).error_code,
+            ..Default::default()
+        }
     });
     Ok(wire::DeleteGroupsResponseData { results: results.collect(), ..Default::default() })
 }

@@ -2,41 +2,50 @@
 
 use uuid::Uuid;
 
-use super::{Request, Underway, at_once, millis, owned};
+use super::{Request, ResponseFuture, millis, ready_response, to_optional_string};
 use crate::group::wire::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
-use crate::group::{self, Coordinator, Joined, Protocol, Refusal};
+use crate::group::{self, GroupCoordinator, GroupError, JoinGroupResponse, Protocol};
 use crate::server::access::{Operation, Resource};
-use crate::server::client::{Client, ID_LEN_MAX};
-use crate::server::protocol::{Answer, Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, text, wire};
-use crate::server::threads::Lane;
+use crate::server::client::{Client, MAX_ID_BYTES};
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, Response, check_item_count, text, wire,
+};
+use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::wait::Waiter;
 
 /// Maximum size in bytes of a member's ids, subscription and other metadata together.
-pub(super) const MEMBER_LEN_MAX: usize = 1 << 20;
+pub(super) const MAX_MEMBER_METADATA_BYTES: usize = 1 << 20;
 
-pub(super) async fn join_group(request: Request<'_>) -> Result<Underway, Disconnect> {
-    let (asked, Request { client, call, body }) = (request.apart(read_join).await?, request);
-    let (group, join) = match asked {
-        Ok(asked) => asked,
-        Err(refusal) => return Ok(at_once(refusal)),
+pub(super) async fn join_group(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
+    let (pending, Request { client, header, body }) = (request.decode_with(read_join).await?, request);
+    let (group, join) = match pending {
+        Ok(pending) => pending,
+        Err(rejection) => return Ok(ready_response(rejection)),
     };
     let (member_id, protocol_type) = (join.member_id.clone().unwrap_or_default(), join.protocol_type.clone());
-    let len = body.len() + call.client_id.len();
-    let asked = ask(&client, &group, len, |coordinator, group, waiter| coordinator.join_remote(group, join, waiter));
-    let asked = asked.await?;
+    let len = body.len() + header.client_id.len();
+    let pending = submit_to_coordinator(&client, &group, len, |coordinator, group, waiter| {
+        coordinator.join_remote(group, join, waiter)
+    });
+    let pending = pending.await?;
     Ok(Box::pin(async move {
-        let answer = answered(asked).await;
-        if let Err(refused) = may_read(&client, &group) {
-            return refuse_join(&call, refused, text(member_id));
+        let result = wait_for_group_response(pending).await;
+        if let Err(api_error) = authorize_group_read(&client, &group) {
+            return join_error_response(&header, api_error, text(member_id));
         }
-        match answer {
-            Ok(group::Answer::Joined(Ok(joined))) => Answer::to(&call, &joined_response(joined, protocol_type)),
+        match result {
+            Ok(group::GroupResponse::Join(Ok(joined))) => {
+                Response::encode(&header, &joined_response(joined, protocol_type))
+            }
             other => {
-                let refusal = refusal_in(other);
-                let id =
-                    if let Refusal::MemberIdRequired { member_id } = &refusal { member_id.clone() } else { member_id };
-                refuse_join(&call, refusal.into(), text(id))
+                let rejection = group_error_of(other);
+                let id = if let GroupError::MemberIdRequired { member_id } = &rejection {
+                    member_id.clone()
+                } else {
+                    member_id
+                };
+                join_error_response(&header, rejection.into(), text(id))
             }
         }
     }))
@@ -44,64 +53,72 @@ pub(super) async fn join_group(request: Request<'_>) -> Result<Underway, Disconn
 
 /// Decodes and validates a `JoinGroup` request. Returns the group id and the join, or the error response if it is
 /// rejected.
-fn read_join(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Answer>, Disconnect> {
-    let (asked, Request { client, call, body }): (wire::JoinGroupRequestData, _) = (request.decode()?, request);
-    check_count([asked.protocols.len()])?;
-    let names = [&asked.member_id, &asked.protocol_type].into_iter().chain(&asked.group_instance_id);
-    let names = names.chain(asked.protocols.iter().map(|protocol| &protocol.name));
-    match may_read(client, asked.group_id.as_str()).and(check_member(body.len(), names)) {
-        Ok(()) => Ok(Ok((asked.group_id.to_string(), joining(client, call, &asked)))),
-        Err(refused) => refuse_join(call, refused, asked.member_id).map(Err),
+fn read_join(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Response>, Disconnect> {
+    let (requested, Request { client, header, body }): (wire::JoinGroupRequestData, _) = (request.decode()?, request);
+    check_item_count([requested.protocols.len()])?;
+    let names = [&requested.member_id, &requested.protocol_type].into_iter().chain(&requested.group_instance_id);
+    let names = names.chain(requested.protocols.iter().map(|protocol| &protocol.name));
+    match authorize_group_read(client, requested.group_id.as_str()).and(check_member_size(body.len(), names)) {
+        Ok(()) => Ok(Ok((requested.group_id.to_string(), to_coordinator_join(client, header, &requested)))),
+        Err(api_error) => join_error_response(header, api_error, requested.member_id).map(Err),
     }
 }
 
-fn refuse_join(call: &Call, Refused { error_code, .. }: Refused, member_id: KafkaString) -> Result<Answer, Disconnect> {
-    Answer::to(call, &wire::JoinGroupResponseData { error_code, member_id, ..Default::default() })
+fn join_error_response(
+    header: &RequestHeader,
+    ApiError { error_code, .. }: ApiError,
+    member_id: KafkaString,
+) -> Result<Response, Disconnect> {
+    Response::encode(header, &wire::JoinGroupResponseData { error_code, member_id, ..Default::default() })
 }
 
 /// Checks that the client may read the group. This is called before and after a wait, because the ACLs can change
 /// meanwhile.
-fn may_read(client: &Client, group: &str) -> Result<(), Refused> {
-    client.check(Operation::Read, Resource::Group(group))
+fn authorize_group_read(client: &Client, group: &str) -> Result<(), ApiError> {
+    client.authorize(Operation::Read, Resource::Group(group))
 }
 
 /// Rejects a member whose metadata is too large to be stored, which would otherwise stall its whole group.
-pub(super) fn check_member<'a>(len: usize, mut names: impl Iterator<Item = &'a KafkaString>) -> Result<(), Refused> {
-    if len <= MEMBER_LEN_MAX && names.all(|name| name.len() <= ID_LEN_MAX) {
+pub(super) fn check_member_size<'a>(
+    len: usize,
+    mut names: impl Iterator<Item = &'a KafkaString>,
+) -> Result<(), ApiError> {
+    if len <= MAX_MEMBER_METADATA_BYTES && names.all(|name| name.len() <= MAX_ID_BYTES) {
         return Ok(());
     }
-    let reason =
-        format!("member metadata is limited to {MEMBER_LEN_MAX} bytes in total and {ID_LEN_MAX} bytes per name");
-    Err(Refused::new(ErrorCode::InvalidRequest, reason))
+    let reason = format!(
+        "member metadata is limited to {MAX_MEMBER_METADATA_BYTES} bytes in total and {MAX_ID_BYTES} bytes per name"
+    );
+    Err(ApiError::new(ErrorCode::InvalidRequest, reason))
 }
 
-fn joining(client: &Client, call: &Call, asked: &wire::JoinGroupRequestData) -> JoinGroup {
-    let instance_id = owned(&asked.group_instance_id);
-    let name: String = instance_id.as_ref().unwrap_or(&call.client_id).chars().take(255).collect();
+fn to_coordinator_join(client: &Client, header: &RequestHeader, requested: &wire::JoinGroupRequestData) -> JoinGroup {
+    let instance_id = to_optional_string(&requested.group_instance_id);
+    let name: String = instance_id.as_ref().unwrap_or(&header.client_id).chars().take(255).collect();
     let protocol = |offer: &wire::JoinGroupRequestProtocol| Protocol {
         name: offer.name.to_string(),
         metadata: offer.metadata.to_vec(),
     };
     JoinGroup {
-        member_id: Some(asked.member_id.to_string()).filter(|id| !id.is_empty()),
-        fresh_id: format!("{name}-{}", Uuid::new_v4()),
-        requires_known_member_id: 4 <= call.version,
-        understands_skipping: 9 <= call.version,
+        member_id: Some(requested.member_id.to_string()).filter(|id| !id.is_empty()),
+        new_member_id: format!("{name}-{}", Uuid::new_v4()),
+        requires_known_member_id: 4 <= header.version,
+        supports_skip_assignment: 9 <= header.version,
         instance_id,
-        client_id: call.client_id.clone(),
+        client_id: header.client_id.clone(),
         client_host: client.host(),
-        session_timeout: millis(asked.session_timeout_ms),
-        rebalance_timeout: millis(if call.version == 0 {
-            asked.session_timeout_ms
+        session_timeout: millis(requested.session_timeout_ms),
+        rebalance_timeout: millis(if header.version == 0 {
+            requested.session_timeout_ms
         } else {
-            asked.rebalance_timeout_ms
+            requested.rebalance_timeout_ms
         }),
-        protocol_type: asked.protocol_type.to_string(),
-        protocols: asked.protocols.iter().map(protocol).collect(),
+        protocol_type: requested.protocol_type.to_string(),
+        protocols: requested.protocols.iter().map(protocol).collect(),
     }
 }
 
-fn joined_response(joined: Joined, protocol_type: String) -> wire::JoinGroupResponseData {
+fn joined_response(joined: JoinGroupResponse, protocol_type: String) -> wire::JoinGroupResponseData {
     let members = joined.members.into_iter().map(|member| wire::JoinGroupResponseMember {
         member_id: text(member.member_id),
         group_instance_id: member.instance_id.map(text),
@@ -120,122 +137,135 @@ fn joined_response(joined: Joined, protocol_type: String) -> wire::JoinGroupResp
     }
 }
 
-pub(super) async fn sync_group(request: Request<'_>) -> Result<Underway, Disconnect> {
-    let ((group, sync), Request { client, call, body }) = (request.apart(read_sync).await?, request);
+pub(super) async fn sync_group(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
+    let ((group, sync), Request { client, header, body }) = (request.decode_with(read_sync).await?, request);
     // Echo the protocol type and name. The coordinator checks them against the group's before it responds.
     let (protocol_type, protocol_name) = (sync.protocol_type.clone().map(text), sync.protocol.clone().map(text));
     let mut response = wire::SyncGroupResponseData { protocol_type, protocol_name, ..Default::default() };
-    if let Err(Refused { error_code, .. }) = may_read(&client, &group) {
-        return Answer::to(&call, &wire::SyncGroupResponseData { error_code, ..response }).map(at_once);
+    if let Err(ApiError { error_code, .. }) = authorize_group_read(&client, &group) {
+        return Response::encode(&header, &wire::SyncGroupResponseData { error_code, ..response }).map(ready_response);
     }
-    let asked =
-        ask(&client, &group, body.len(), |coordinator, group, waiter| coordinator.sync_remote(group, sync, waiter));
-    let asked = asked.await?;
+    let pending = submit_to_coordinator(&client, &group, body.len(), |coordinator, group, waiter| {
+        coordinator.sync_remote(group, sync, waiter)
+    });
+    let pending = pending.await?;
     Ok(Box::pin(async move {
-        match (answered(asked).await, may_read(&client, &group)) {
-            (_, Err(refused)) => response.error_code = refused.error_code,
-            (Ok(group::Answer::Synced(Ok(assignment))), _) => response.assignment = assignment.into(),
-            (other, _) => response.error_code = Refused::from(refusal_in(other)).error_code,
+        match (wait_for_group_response(pending).await, authorize_group_read(&client, &group)) {
+            (_, Err(api_error)) => response.error_code = api_error.error_code,
+            (Ok(group::GroupResponse::Sync(Ok(assignment))), _) => response.assignment = assignment.into(),
+            (other, _) => response.error_code = ApiError::from(group_error_of(other)).error_code,
         }
-        Answer::to(&call, &response)
+        Response::encode(&header, &response)
     }))
 }
 
 fn read_sync(request: &Request<'_>) -> Result<(String, SyncGroup), Disconnect> {
-    let asked: wire::SyncGroupRequestData = request.decode()?;
-    check_count([asked.assignments.len()])?;
+    let requested: wire::SyncGroupRequestData = request.decode()?;
+    check_item_count([requested.assignments.len()])?;
     let sync = SyncGroup {
-        member: identity(&asked.member_id, &asked.group_instance_id, asked.generation_id),
-        protocol_type: owned(&asked.protocol_type),
-        protocol: owned(&asked.protocol_name),
-        assignments: asked.assignments.iter().map(|one| (one.member_id.to_string(), one.assignment.to_vec())).collect(),
+        member: member_identity(&requested.member_id, &requested.group_instance_id, requested.generation_id),
+        protocol_type: to_optional_string(&requested.protocol_type),
+        protocol: to_optional_string(&requested.protocol_name),
+        assignments: requested
+            .assignments
+            .iter()
+            .map(|one| (one.member_id.to_string(), one.assignment.to_vec()))
+            .collect(),
     };
-    Ok((asked.group_id.to_string(), sync))
+    Ok((requested.group_id.to_string(), sync))
 }
 
 /// A request that the coordinator has accepted, and the waiter that is woken when its response is ready.
-type Asked = Result<(Arc<group::Call>, Arc<Waiter>), Refusal>;
+type PendingGroupRequest = Result<(Arc<group::PendingResponse>, Arc<Waiter>), GroupError>;
 
 /// Submits a request to the coordinator on a blocking thread. The group may retain `len` bytes; until then they are
 /// charged to the request.
-async fn ask(
+async fn submit_to_coordinator(
     client: &Arc<Client>,
     group: &str,
     len: usize,
-    ask: impl FnOnce(&Coordinator, &str, &Arc<Waiter>) -> Result<Arc<group::Call>, Refusal> + Send + 'static,
-) -> Result<Asked, Disconnect> {
+    submit: impl FnOnce(&GroupCoordinator, &str, &Arc<Waiter>) -> Result<Arc<group::PendingResponse>, GroupError>
+    + Send
+    + 'static,
+) -> Result<PendingGroupRequest, Disconnect> {
     let group = group.to_owned();
-    let asked = client.wait_for(Lane::Members, move |client| {
+    let requested = client.run_blocking(WorkQueue::Coordination, move |client| {
         let (coordinator, waiter) = (&client.engine().coordinator, Arc::default());
-        client.node.member_memory.take(coordinator, len)?;
-        Ok((ask(coordinator, &group, &waiter)?, waiter))
+        client.node.member_memory.reserve(coordinator, len)?;
+        Ok((submit(coordinator, &group, &waiter)?, waiter))
     });
-    asked.await
+    requested.await
 }
 
 /// Waits for the coordinator's response, which may depend on other members, without occupying a thread.
-async fn answered(asked: Asked) -> Result<group::Answer, Refusal> {
-    let (call, waiter) = asked?;
+async fn wait_for_group_response(pending: PendingGroupRequest) -> Result<group::GroupResponse, GroupError> {
+    let (accepted, waiter) = pending?;
     loop {
-        match call.take() {
-            Some(answer) => return Ok(answer),
+        match accepted.take() {
+            Some(result) => return Ok(result),
             None => waiter.woken().await,
         }
     }
 }
 
-fn refusal_in(answer: Result<group::Answer, Refusal>) -> Refusal {
-    answer.map_or_else(Some, group::Answer::refusal).unwrap_or(Refusal::CoordinatorNotAvailable)
+fn group_error_of(result: Result<group::GroupResponse, GroupError>) -> GroupError {
+    result.map_or_else(Some, group::GroupResponse::into_error).unwrap_or(GroupError::CoordinatorNotAvailable)
 }
 
 pub(super) fn heartbeat(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::HeartbeatRequestData,
 ) -> Result<wire::HeartbeatResponseData, Disconnect> {
     let (coordinator, group) = (&client.engine().coordinator, request.group_id.as_str());
-    let member = identity(&request.member_id, &request.group_instance_id, request.generation_id);
-    let outcome =
-        client.check(Operation::Read, Resource::Group(group)).and_then(|()| Ok(coordinator.heartbeat(group, &member)?));
-    Ok(wire::HeartbeatResponseData { error_code: Refused::of(outcome).error_code, ..Default::default() })
+    let member = member_identity(&request.member_id, &request.group_instance_id, request.generation_id);
+    let outcome = client
+        .authorize(Operation::Read, Resource::Group(group))
+        .and_then(|()| Ok(coordinator.heartbeat(group, &member)?));
+    Ok(wire::HeartbeatResponseData { error_code: ApiError::from_result(outcome).error_code, ..Default::default() })
 }
 
 pub(super) fn leave_group(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::LeaveGroupRequestData,
 ) -> Result<wire::LeaveGroupResponseData, Disconnect> {
-    check_count([request.members.len()])?;
+    check_item_count([request.members.len()])?;
     let (coordinator, group) = (&client.engine().coordinator, request.group_id.as_str());
     let mut response = wire::LeaveGroupResponseData::default();
-    if let Err(refused) = client.check(Operation::Read, Resource::Group(group)) {
-        response.error_code = refused.error_code;
-    } else if call.version < 3 {
+    if let Err(api_error) = client.authorize(Operation::Read, Resource::Group(group)) {
+        response.error_code = api_error.error_code;
+    } else if header.version < 3 {
         let left: Result<(), _> =
-            coordinator.remove(group, &[leaving(&request.member_id, &None)]).into_iter().collect();
-        response.error_code = Refused::of(left.and_then(|()| coordinator.settle(group))).error_code;
+            coordinator.leave_members(group, &[leaving_member(&request.member_id, &None)]).into_iter().collect();
+        response.error_code =
+            ApiError::from_result(left.and_then(|()| coordinator.wait_until_durable(group))).error_code;
     } else {
         let all: Vec<_> =
-            request.members.iter().map(|member| leaving(&member.member_id, &member.group_instance_id)).collect();
-        let left = request.members.into_iter().zip(coordinator.remove(group, &all));
+            request.members.iter().map(|member| leaving_member(&member.member_id, &member.group_instance_id)).collect();
+        let left = request.members.into_iter().zip(coordinator.leave_members(group, &all));
         response.members.extend(left.map(|(member, outcome)| wire::MemberResponse {
             member_id: member.member_id,
             group_instance_id: member.group_instance_id,
-            error_code: Refused::of(outcome).error_code,
+            error_code: ApiError::from_result(outcome).error_code,
             ..Default::default()
         }));
-        response.error_code = Refused::of(coordinator.settle(group)).error_code;
+        response.error_code = ApiError::from_result(coordinator.wait_until_durable(group)).error_code;
     }
     Ok(response)
 }
 
-pub(super) fn identity(member_id: &KafkaString, instance_id: &Option<KafkaString>, generation: i32) -> MemberIdentity {
-    MemberIdentity { member_id: member_id.to_string(), instance_id: owned(instance_id), generation }
+pub(super) fn member_identity(
+    member_id: &KafkaString,
+    instance_id: &Option<KafkaString>,
+    generation: i32,
+) -> MemberIdentity {
+    MemberIdentity { member_id: member_id.to_string(), instance_id: to_optional_string(instance_id), generation }
 }
 
-pub(super) fn leaving(member_id: &KafkaString, instance_id: &Option<KafkaString>) -> LeavingMember {
+pub(super) fn leaving_member(member_id: &KafkaString, instance_id: &Option<KafkaString>) -> LeavingMember {
     LeavingMember {
         member_id: Some(member_id.to_string()).filter(|id| !id.is_empty()),
-        instance_id: owned(instance_id),
+        instance_id: to_optional_string(instance_id),
     }
 }

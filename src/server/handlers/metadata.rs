@@ -1,43 +1,45 @@
 //! Handlers for topic metadata. The single node is the leader of every partition.
 
 use super::cluster::this_node;
-use super::{LARGE, Request, Underway};
+use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture};
 use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::describe_topic_partitions_response::Cursor;
-use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaUuid, Refused, check_count, distinct, text, wire};
-use crate::server::threads::Lane;
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_item_count, distinct, text, wire,
+};
+use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::topic::{Partition, Topic, check_topic_name, is_internal};
 
 /// Maximum number of partitions in a `DescribeTopicPartitions` response: Kafka's `max.request.partition.size.limit`.
-const PAGE_MAX: i32 = 2000;
+const MAX_PARTITIONS_PER_PAGE: i32 = 2000;
 
 /// Maximum number of topics that one request auto-creates. The client retries for the rest.
-const CREATED_MAX: usize = 100;
+const MAX_AUTO_CREATED_TOPICS: usize = 100;
 
-pub(super) type FoundTopic = Result<Arc<Topic>, Refused>;
+pub(super) type TopicLookup = Result<Arc<Topic>, ApiError>;
 
 /// Authorizes `operation` and looks up the topic. Authorization comes first, so that an unauthorized client cannot
 /// learn whether the topic exists.
-pub(super) fn find_topic(client: &Client, operation: Operation, name: &str) -> FoundTopic {
-    client.check(operation, Resource::Topic(name))?;
+pub(super) fn find_topic(client: &Client, operation: Operation, name: &str) -> TopicLookup {
+    client.authorize(operation, Resource::Topic(name))?;
     if check_topic_name(name).is_err() {
         return Err(ErrorCode::UnknownTopicOrPartition.into()); // no message: it would repeat the name per partition
     }
     Ok(client.engine().topics.get(name)?)
 }
 
-pub(super) fn find_topic_by_id(client: &Client, operation: Operation, id: KafkaUuid) -> FoundTopic {
+pub(super) fn find_topic_by_id(client: &Client, operation: Operation, id: KafkaUuid) -> TopicLookup {
     let topic = client.engine().topics.find_by_id(*id.inner()).ok_or(ErrorCode::UnknownTopicId)?;
-    client.check(operation, Resource::Topic(topic.name())).map(|()| topic)
+    client.authorize(operation, Resource::Topic(topic.name())).map(|()| topic)
 }
 
 /// Returns all topics that the client may describe, sorted by name.
 pub(super) fn visible_topics(client: &Client) -> impl Iterator<Item = Arc<Topic>> {
     let all = client.engine().topics.all();
-    all.into_iter().filter(|topic| client.may(Operation::Describe, Resource::Topic(topic.name())))
+    all.into_iter().filter(|topic| client.is_authorized(Operation::Describe, Resource::Topic(topic.name())))
 }
 
 /// Returns the partition's current leader epoch.
@@ -47,31 +49,32 @@ pub(super) fn latest_epoch(partition: &Partition) -> i32 {
 
 /// Handles `Metadata`. A request that auto-creates topics runs in the queue for administrative changes, so that it does
 /// not delay queries.
-pub(super) fn metadata(request: Request<'_>) -> Result<Underway, Disconnect> {
-    let creates = request.body.len() <= LARGE && {
-        let asked: wire::MetadataRequestData = request.decode()?;
-        let mut names = asked.topics.iter().flatten().filter_map(|topic| Some(topic.name.as_ref()?.as_str()));
-        let is_possible =
-            |name| check_topic_name(name).is_ok() && request.client.may(Operation::Create, Resource::Topic(name));
-        asked.allow_auto_topic_creation
-            && names.any(|name| is_to_be_created(&request.client, name) && is_possible(name))
+pub(super) fn metadata(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
+    let creates = request.body.len() <= LARGE_REQUEST_BYTES && {
+        let requested: wire::MetadataRequestData = request.decode()?;
+        let mut names = requested.topics.iter().flatten().filter_map(|topic| Some(topic.name.as_ref()?.as_str()));
+        let is_possible = |name| {
+            check_topic_name(name).is_ok() && request.client.is_authorized(Operation::Create, Resource::Topic(name))
+        };
+        requested.allow_auto_topic_creation
+            && names.any(|name| should_auto_create(&request.client, name) && is_possible(name))
     };
-    request.on(if creates { Lane::Changes } else { Lane::Questions }, answer)
+    request.run_in(if creates { WorkQueue::AdminChanges } else { WorkQueue::Queries }, build_metadata_response)
 }
 
-fn answer(
+fn build_metadata_response(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::MetadataRequestData,
 ) -> Result<wire::MetadataResponseData, Disconnect> {
     let describe = |topic: Arc<Topic>| describe(client, &topic, request.include_topic_authorized_operations);
-    let mut creations = request.allow_auto_topic_creation.then_some(0..CREATED_MAX);
+    let mut creations = request.allow_auto_topic_creation.then_some(0..MAX_AUTO_CREATED_TOPICS);
     let find = |wire::MetadataRequestTopic { name, topic_id, .. }| {
         let found = match &name {
             Some(name) if topic_id.is_nil() => find_or_create(client, name.as_str(), creations.as_mut()),
             _ => find_topic_by_id(client, Operation::Describe, topic_id),
         };
-        let missing = |Refused { error_code, .. }| wire::MetadataResponseTopic {
+        let missing = |ApiError { error_code, .. }| wire::MetadataResponseTopic {
             error_code,
             name,
             topic_id,
@@ -80,12 +83,12 @@ fn answer(
         found.map_or_else(missing, describe)
     };
     // In version 0, an empty list means all topics.
-    let topics = match request.topics.filter(|asked| !asked.is_empty() || 0 < call.version) {
-        Some(asked) => {
+    let topics = match request.topics.filter(|requested| !requested.is_empty() || 0 < header.version) {
+        Some(requested) => {
             let key = |topic: &wire::MetadataRequestTopic| {
                 (topic.name.clone().filter(|_| topic.topic_id.is_nil()), topic.topic_id)
             };
-            distinct(asked, key)?.into_iter().map(find).collect()
+            distinct(requested, key)?.into_iter().map(find).collect()
         }
         None => visible_topics(client).map(describe).collect(),
     };
@@ -96,23 +99,23 @@ fn answer(
         controller_id: node_id,
         topics,
         cluster_authorized_operations: client
-            .operations(Resource::Cluster, request.include_cluster_authorized_operations),
+            .authorized_operations(Resource::Cluster, request.include_cluster_authorized_operations),
         ..Default::default()
     })
 }
 
-fn is_to_be_created(client: &Client, name: &str) -> bool {
+fn should_auto_create(client: &Client, name: &str) -> bool {
     client.node.config.get_auto_create_topics_enable()
         && !is_internal(name)
         && client.engine().topics.get(name).is_err()
 }
 
 /// Looks up a topic, auto-creating it if that is allowed. Each creation uses up one element of `creations`.
-fn find_or_create(client: &Client, name: &str, creations: Option<&mut std::ops::Range<usize>>) -> FoundTopic {
-    client.check(Operation::Describe, Resource::Topic(name))?;
+fn find_or_create(client: &Client, name: &str, creations: Option<&mut std::ops::Range<usize>>) -> TopicLookup {
+    client.authorize(Operation::Describe, Resource::Topic(name))?;
     check_topic_name(name)?;
-    if let Some(creations) = creations.filter(|_| is_to_be_created(client, name)) {
-        client.check(Operation::Create, Resource::Topic(name))?;
+    if let Some(creations) = creations.filter(|_| should_auto_create(client, name)) {
+        client.authorize(Operation::Create, Resource::Topic(name))?;
         creations.next().ok_or(ErrorCode::LeaderNotAvailable)?;
         let config = &client.node.config;
         match client.engine().create_topic(name, config.get_num_partitions(), config.get_topic_defaults().clone()) {
@@ -137,7 +140,7 @@ fn describe(client: &Client, topic: &Topic, with_operations: bool) -> wire::Meta
         topic_id: KafkaUuid::from_uuid(topic.id()),
         is_internal: is_internal(topic.name()),
         partitions: topic.partitions().iter().map(partition).collect(),
-        topic_authorized_operations: client.operations(Resource::Topic(topic.name()), with_operations),
+        topic_authorized_operations: client.authorized_operations(Resource::Topic(topic.name()), with_operations),
         ..Default::default()
     }
 }
@@ -145,31 +148,31 @@ fn describe(client: &Client, topic: &Topic, with_operations: bool) -> wire::Meta
 /// Handles `DescribeTopicPartitions`, the paginated form of `Metadata` (KIP-966).
 pub(super) fn describe_topic_partitions(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::DescribeTopicPartitionsRequestData,
 ) -> Result<wire::DescribeTopicPartitionsResponseData, Disconnect> {
-    check_count([request.topics.len()])?;
+    check_item_count([request.topics.len()])?;
     let mut names: std::collections::BTreeSet<_> = request.topics.iter().map(|topic| topic.name.to_string()).collect();
     if names.is_empty() {
         names.extend(visible_topics(client).map(|topic| topic.name().to_string()));
     }
     let cursor = request.cursor.unwrap_or_default();
-    let mut left = request.response_partition_limit.clamp(1, PAGE_MAX);
+    let mut remaining = request.response_partition_limit.clamp(1, MAX_PARTITIONS_PER_PAGE);
     let mut response = wire::DescribeTopicPartitionsResponseData::default();
     for name in names.split_off(cursor.topic_name.as_str()) {
         let mut page = wire::DescribeTopicPartitionsResponseTopic { name: Some(text(&name)), ..Default::default() };
         match find_or_create(client, &name, None) {
-            Err(refused) => page.error_code = refused.error_code,
+            Err(api_error) => page.error_code = api_error.error_code,
             Ok(topic) => {
                 let count = topic.partition_count();
                 let first = if name == cursor.topic_name.as_str() { cursor.partition_index.clamp(0, count) } else { 0 };
-                let end = count.min(first + left);
+                let end = count.min(first + remaining);
                 let next = Cursor { topic_name: text(&name), partition_index: end, ..Default::default() };
                 response.next_cursor = (end < count).then(|| Box::new(next));
-                if left == 0 {
+                if remaining == 0 {
                     break;
                 }
-                left -= end - first;
+                remaining -= end - first;
                 page = as_page(describe(client, &topic, true), first..end);
             }
         }

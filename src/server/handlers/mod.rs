@@ -28,77 +28,81 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-pub(super) use login::Login;
+pub(super) use login::Authenticator;
 
 use super::client::Client;
-use super::protocol::{Answer, Api, Call, Disconnect, KafkaString, RequestBody, ResponseBody};
-use super::threads::Lane::{self, Changes, Members, Questions, Reports};
+use super::protocol::{Api, Disconnect, KafkaString, RequestBody, RequestHeader, Response, ResponseBody};
+use super::threads::WorkQueue::{self, AdminChanges, Coordination, LargeResponses, Queries};
 use crate::sync::Arc;
 
 /// A response that is being computed. The future is dropped if the client disconnects.
-pub(super) type Underway = Pin<Box<dyn Future<Output = Result<Answer, Disconnect>> + Send>>;
+pub(super) type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response, Disconnect>> + Send>>;
 
 /// Requests larger than this many bytes are decoded one at a time.
-const LARGE: usize = 64 << 10;
+const LARGE_REQUEST_BYTES: usize = 64 << 10;
 
 /// Dispatches a request to its handler. For `Produce`, the records have been appended to the log when this returns.
-pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> Result<Underway, Disconnect> {
+pub(super) async fn dispatch(
+    client: &Arc<Client>,
+    header: RequestHeader,
+    body: &mut [u8],
+) -> Result<ResponseFuture, Disconnect> {
     client.engine().check_open().map_err(Disconnect::because)?;
-    let request = Request { client: Arc::clone(client), call, body };
-    match request.call.api {
+    let request = Request { client: Arc::clone(client), header, body };
+    match request.header.api {
         Api::Produce => produce::produce(request).await,
         Api::Fetch => fetch::fetch(request).await,
         Api::ListOffsets => offsets::list_offsets(request).await,
-        Api::OffsetForLeaderEpoch => request.on(Questions, offsets::offset_for_leader_epoch),
-        Api::DeleteRecords => request.on(Changes, offsets::delete_records),
-        Api::InitProducerId => request.on(Members, producer_ids::init_producer_id),
+        Api::OffsetForLeaderEpoch => request.run_in(Queries, offsets::offset_for_leader_epoch),
+        Api::DeleteRecords => request.run_in(AdminChanges, offsets::delete_records),
+        Api::InitProducerId => request.run_in(Coordination, producer_ids::init_producer_id),
 
-        Api::AddPartitionsToTxn => request.on(Members, transactions::add_partitions_to_txn),
-        Api::AddOffsetsToTxn => request.on(Members, transactions::add_offsets_to_txn),
-        Api::TxnOffsetCommit => request.on(Members, transactions::txn_offset_commit),
-        Api::EndTxn => request.on(Members, transactions::end_txn),
-        Api::DescribeProducers => request.on(Reports, transaction_states::describe_producers),
-        Api::DescribeTransactions => request.on(Reports, transaction_states::describe_transactions),
-        Api::ListTransactions => request.on(Reports, transaction_states::list_transactions),
+        Api::AddPartitionsToTxn => request.run_in(Coordination, transactions::add_partitions_to_txn),
+        Api::AddOffsetsToTxn => request.run_in(Coordination, transactions::add_offsets_to_txn),
+        Api::TxnOffsetCommit => request.run_in(Coordination, transactions::txn_offset_commit),
+        Api::EndTxn => request.run_in(Coordination, transactions::end_txn),
+        Api::DescribeProducers => request.run_in(LargeResponses, transaction_states::describe_producers),
+        Api::DescribeTransactions => request.run_in(LargeResponses, transaction_states::describe_transactions),
+        Api::ListTransactions => request.run_in(LargeResponses, transaction_states::list_transactions),
 
-        Api::ApiVersions => request.apart(cluster::api_versions).await.map(at_once),
-        Api::DescribeCluster => request.on(Questions, cluster::describe_cluster),
-        Api::FindCoordinator => request.on(Members, cluster::find_coordinator),
-        Api::DescribeLogDirs => request.on(Questions, cluster::describe_log_dirs),
-        Api::ListPartitionReassignments => request.on(Questions, cluster::list_partition_reassignments),
+        Api::ApiVersions => request.decode_with(cluster::api_versions).await.map(ready_response),
+        Api::DescribeCluster => request.run_in(Queries, cluster::describe_cluster),
+        Api::FindCoordinator => request.run_in(Coordination, cluster::find_coordinator),
+        Api::DescribeLogDirs => request.run_in(Queries, cluster::describe_log_dirs),
+        Api::ListPartitionReassignments => request.run_in(Queries, cluster::list_partition_reassignments),
         Api::SaslHandshake | Api::SaslAuthenticate => {
             Err(Disconnect::because("SASL requests must be handled by the connection"))
         }
 
         Api::Metadata => metadata::metadata(request),
-        Api::DescribeTopicPartitions => request.on(Questions, metadata::describe_topic_partitions),
-        Api::CreateTopics => request.on(Changes, topics::create_topics),
-        Api::DeleteTopics => request.on(Changes, topics::delete_topics),
-        Api::CreatePartitions => request.on(Changes, topics::create_partitions),
-        Api::DescribeConfigs => request.on(Questions, configs::describe_configs),
-        Api::AlterConfigs => request.on(Changes, configs::alter_configs),
-        Api::IncrementalAlterConfigs => request.on(Changes, configs::incremental_alter_configs),
-        Api::ListConfigResources => request.on(Questions, configs::list_config_resources),
+        Api::DescribeTopicPartitions => request.run_in(Queries, metadata::describe_topic_partitions),
+        Api::CreateTopics => request.run_in(AdminChanges, topics::create_topics),
+        Api::DeleteTopics => request.run_in(AdminChanges, topics::delete_topics),
+        Api::CreatePartitions => request.run_in(AdminChanges, topics::create_partitions),
+        Api::DescribeConfigs => request.run_in(Queries, configs::describe_configs),
+        Api::AlterConfigs => request.run_in(AdminChanges, configs::alter_configs),
+        Api::IncrementalAlterConfigs => request.run_in(AdminChanges, configs::incremental_alter_configs),
+        Api::ListConfigResources => request.run_in(Queries, configs::list_config_resources),
 
         Api::JoinGroup => members::join_group(request).await,
         Api::SyncGroup => members::sync_group(request).await,
-        Api::Heartbeat => request.on(Members, members::heartbeat),
-        Api::LeaveGroup => request.on(Members, members::leave_group),
-        Api::ConsumerGroupHeartbeat => request.on(Members, consumer_groups::consumer_group_heartbeat),
-        Api::ConsumerGroupDescribe => request.on(Reports, consumer_groups::consumer_group_describe),
-        Api::OffsetCommit => request.on(Members, commits::offset_commit),
+        Api::Heartbeat => request.run_in(Coordination, members::heartbeat),
+        Api::LeaveGroup => request.run_in(Coordination, members::leave_group),
+        Api::ConsumerGroupHeartbeat => request.run_in(Coordination, consumer_groups::consumer_group_heartbeat),
+        Api::ConsumerGroupDescribe => request.run_in(LargeResponses, consumer_groups::consumer_group_describe),
+        Api::OffsetCommit => request.run_in(Coordination, commits::offset_commit),
         Api::OffsetFetch => commits::offset_fetch(request),
-        Api::OffsetDelete => request.on(Changes, commits::offset_delete),
-        Api::ListGroups => request.on(Reports, groups::list_groups),
-        Api::DescribeGroups => request.on(Reports, groups::describe_groups),
-        Api::DeleteGroups => request.on(Changes, groups::delete_groups),
+        Api::OffsetDelete => request.run_in(AdminChanges, commits::offset_delete),
+        Api::ListGroups => request.run_in(LargeResponses, groups::list_groups),
+        Api::DescribeGroups => request.run_in(LargeResponses, groups::describe_groups),
+        Api::DeleteGroups => request.run_in(AdminChanges, groups::delete_groups),
 
-        Api::ShareGroupHeartbeat => request.on(Members, share_groups::share_group_heartbeat),
-        Api::ShareGroupDescribe => request.on(Reports, share_groups::share_group_describe),
-        Api::ShareFetch | Api::ShareAcknowledge => share_fetch::exchange(request).await,
-        Api::DescribeShareGroupOffsets => request.on(Reports, share_offsets::describe_share_group_offsets),
-        Api::AlterShareGroupOffsets => request.on(Changes, share_offsets::alter_share_group_offsets),
-        Api::DeleteShareGroupOffsets => request.on(Changes, share_offsets::delete_share_group_offsets),
+        Api::ShareGroupHeartbeat => request.run_in(Coordination, share_groups::share_group_heartbeat),
+        Api::ShareGroupDescribe => request.run_in(LargeResponses, share_groups::share_group_describe),
+        Api::ShareFetch | Api::ShareAcknowledge => share_fetch::share_fetch_or_acknowledge(request).await,
+        Api::DescribeShareGroupOffsets => request.run_in(LargeResponses, share_offsets::describe_share_group_offsets),
+        Api::AlterShareGroupOffsets => request.run_in(AdminChanges, share_offsets::alter_share_group_offsets),
+        Api::DeleteShareGroupOffsets => request.run_in(AdminChanges, share_offsets::delete_share_group_offsets),
     }
 }
 
@@ -111,47 +115,51 @@ pub(super) fn waits_for_others(api: Api) -> bool {
 /// A request whose body is still in its connection's buffer.
 struct Request<'a> {
     client: Arc<Client>,
-    call: Call,
+    header: RequestHeader,
     body: &'a mut [u8],
 }
 
 impl Request<'_> {
     fn decode<T: RequestBody>(&self) -> Result<T, Disconnect> {
-        self.call.decode(Bytes::copy_from_slice(self.body))
+        self.header.decode(Bytes::copy_from_slice(self.body))
     }
 
     /// Calls `decode`, which must return nothing larger than the request. A large request is decoded without stalling
     /// other connections.
-    async fn apart<T>(&self, decode: impl FnOnce(&Self) -> T) -> T {
-        match LARGE < self.body.len() {
-            true => self.client.node.lanes.run_here(Lane::Decoding, || decode(self)).await,
+    async fn decode_with<T>(&self, decode: impl FnOnce(&Self) -> T) -> T {
+        match LARGE_REQUEST_BYTES < self.body.len() {
+            true => self.client.node.work_queues.run_in_place(WorkQueue::Decoding, || decode(self)).await,
             false => decode(self),
         }
     }
 
     /// Decodes the request and runs `handler` on a blocking thread of `queue`.
-    fn on<Q: RequestBody + 'static, A: ResponseBody + 'static>(
+    fn run_in<Q: RequestBody + 'static, A: ResponseBody + 'static>(
         self,
-        lane: Lane,
-        answer: fn(&Client, &Call, Q) -> Result<A, Disconnect>,
-    ) -> Result<Underway, Disconnect> {
-        let (call, body) = (self.call, Bytes::copy_from_slice(self.body));
-        let lane = if LARGE < body.len() && !matches!(lane, Changes) { Lane::Large } else { lane };
-        let work = move |client: &Client| Answer::to(&call, &answer(client, &call, call.decode(body)?)?);
-        Ok(later(self.client, lane, Box::new(work)))
+        queue: WorkQueue,
+        handler: fn(&Client, &RequestHeader, Q) -> Result<A, Disconnect>,
+    ) -> Result<ResponseFuture, Disconnect> {
+        let (header, body) = (self.header, Bytes::copy_from_slice(self.body));
+        let queue = if LARGE_REQUEST_BYTES < body.len() && !matches!(queue, AdminChanges) {
+            WorkQueue::LargeRequests
+        } else {
+            queue
+        };
+        let work = move |client: &Client| Response::encode(&header, &handler(client, &header, header.decode(body)?)?);
+        Ok(blocking_response(self.client, queue, Box::new(work)))
     }
 }
 
-type Work = Box<dyn FnOnce(&Client) -> Result<Answer, Disconnect> + Send>;
+type BlockingHandler = Box<dyn FnOnce(&Client) -> Result<Response, Disconnect> + Send>;
 
 /// Returns a future that runs `work` on a blocking thread. It is not generic, so that the task machinery is compiled
 /// only once.
-fn later(client: Arc<Client>, lane: Lane, work: Work) -> Underway {
-    Box::pin(async move { client.wait_for(lane, work).await? })
+fn blocking_response(client: Arc<Client>, queue: WorkQueue, work: BlockingHandler) -> ResponseFuture {
+    Box::pin(async move { client.run_blocking(queue, work).await? })
 }
 
-fn at_once(answer: Answer) -> Underway {
-    Box::pin(ready(Ok(answer)))
+fn ready_response(response: Response) -> ResponseFuture {
+    Box::pin(ready(Ok(response)))
 }
 
 /// Converts a request's timeout in milliseconds. A negative value becomes zero.
@@ -159,6 +167,6 @@ fn millis(count: i32) -> Duration {
     Duration::from_millis(u64::try_from(count).unwrap_or(0))
 }
 
-fn owned(text: &Option<KafkaString>) -> Option<String> {
+fn to_optional_string(text: &Option<KafkaString>) -> Option<String> {
     text.as_ref().map(KafkaString::to_string)
 }

@@ -3,28 +3,28 @@
 use std::cmp::Ordering;
 use std::collections::HashMap;
 
-use super::metadata::{FoundTopic, find_topic, latest_epoch};
-use super::{Request, Underway};
+use super::metadata::{TopicLookup, find_topic, latest_epoch};
+use super::{Request, ResponseFuture};
 use crate::config::IsolationLevel;
 use crate::log::{OffsetSpec, TimestampOffset};
 use crate::server::access::Operation;
 use crate::server::client::Client;
 use crate::server::protocol::wire::offset_for_leader_epoch_response::EpochEndOffset;
-use crate::server::protocol::{Answer, Call, Disconnect, ErrorCode, Refused, check_count, text, wire};
-use crate::server::threads::Lane;
+use crate::server::protocol::{ApiError, Disconnect, ErrorCode, RequestHeader, Response, check_item_count, text, wire};
+use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
 use crate::wait::{Completion, CompletionFuture};
 
 /// A topic's name, and the offset lookup requested for each of its partitions.
-type Wanted = (String, Vec<(i32, Result<(Arc<Partition>, OffsetSpec), Refused>)>);
+type TopicOffsetLookups = (String, Vec<(i32, Result<(Arc<Partition>, OffsetSpec), ApiError>)>);
 
 /// Handles `ListOffsets`. It first waits, without occupying a thread, until records that were acknowledged with
 /// `acks=1` are visible to readers.
-pub(super) async fn list_offsets(request: Request<'_>) -> Result<Underway, Disconnect> {
-    let ((topics, level), Request { client, call, .. }) = (request.apart(plan).await?, request);
-    let wanted = topics.iter().flat_map(|(_, parts)| parts).filter_map(|(_, wanted)| wanted.as_ref().ok());
-    let at_end = wanted.filter(|(_, spec)| !matches!(spec, OffsetSpec::Earliest | OffsetSpec::EarliestLocal));
+pub(super) async fn list_offsets(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
+    let ((topics, level), Request { client, header, .. }) = (request.decode_with(plan_lookups).await?, request);
+    let lookup = topics.iter().flat_map(|(_, parts)| parts).filter_map(|(_, lookup)| lookup.as_ref().ok());
+    let at_end = lookup.filter(|(_, spec)| !matches!(spec, OffsetSpec::Earliest | OffsetSpec::EarliestLocal));
     let unseen = at_end.filter_map(|(partition, _)| appended(partition)).filter(|all| all.try_get().is_none());
     let unseen: Vec<_> = unseen.collect();
     unseen.iter().for_each(PendingWrite::request_sync);
@@ -32,37 +32,40 @@ pub(super) async fn list_offsets(request: Request<'_>) -> Result<Underway, Disco
         for recorded in unseen {
             let _ = CompletionFuture::new(recorded).await; // a failed log reports its current offsets
         }
-        client.wait_for(Lane::Questions, move |_| answer(&call, level, topics)).await?
+        client.run_blocking(WorkQueue::Queries, move |_| build_list_offsets_response(&header, level, topics)).await?
     }))
 }
 
-fn plan(request: &Request<'_>) -> Result<(Vec<Wanted>, IsolationLevel), Disconnect> {
-    let asked: wire::ListOffsetsRequestData = request.decode()?;
-    check_count(asked.topics.iter().map(|topic| topic.partitions.len()))?;
+fn plan_lookups(request: &Request<'_>) -> Result<(Vec<TopicOffsetLookups>, IsolationLevel), Disconnect> {
+    let requested: wire::ListOffsetsRequestData = request.decode()?;
+    check_item_count(requested.topics.iter().map(|topic| topic.partitions.len()))?;
     let mut counts = HashMap::<_, HashMap<i32, usize>>::new();
-    for topic in &asked.topics {
+    for topic in &requested.topics {
         let counts = counts.entry(topic.name.as_str()).or_default();
-        for asked in &topic.partitions {
-            *counts.entry(asked.partition_index).or_default() += 1;
+        for requested in &topic.partitions {
+            *counts.entry(requested.partition_index).or_default() += 1;
         }
     }
-    let topics = asked.topics.iter().map(|asked| {
-        let name = asked.name.as_str();
+    let topics = requested.topics.iter().map(|requested| {
+        let name = requested.name.as_str();
         let (topic, counts) = (find_topic(&request.client, Operation::Describe, name), &counts[name]);
-        let wanted = |asked: &wire::ListOffsetsPartition| {
-            let partition = partition_in_epoch(&topic, asked.partition_index, asked.current_leader_epoch)?;
+        let lookup = |requested: &wire::ListOffsetsPartition| {
+            let partition = partition_in_epoch(&topic, requested.partition_index, requested.current_leader_epoch)?;
             // A duplicate partition is invalid, as in Kafka's `ReplicaManager.fetchOffset`.
-            if 1 < counts[&asked.partition_index] {
+            if 1 < counts[&requested.partition_index] {
                 return Err(ErrorCode::InvalidRequest.into());
             }
-            Ok((partition, offset_spec(asked.timestamp, request.call.version)?))
+            Ok((partition, offset_spec(requested.timestamp, request.header.version)?))
         };
-        (name.to_owned(), asked.partitions.iter().map(|asked| (asked.partition_index, wanted(asked))).collect())
+        (
+            name.to_owned(),
+            requested.partitions.iter().map(|requested| (requested.partition_index, lookup(requested))).collect(),
+        )
     });
-    Ok((topics.collect(), isolation_level(asked.isolation_level)))
+    Ok((topics.collect(), isolation_level(requested.isolation_level)))
 }
 
-fn offset_spec(timestamp: i64, version: i16) -> Result<OffsetSpec, Refused> {
+fn offset_spec(timestamp: i64, version: i16) -> Result<OffsetSpec, ApiError> {
     Ok(match (timestamp, version) {
         (0.., _) => OffsetSpec::Timestamp(timestamp),
         (-1, _) => OffsetSpec::Latest,
@@ -73,25 +76,30 @@ fn offset_spec(timestamp: i64, version: i16) -> Result<OffsetSpec, Refused> {
     })
 }
 
-fn answer(call: &Call, level: IsolationLevel, topics: Vec<Wanted>) -> Result<Answer, Disconnect> {
+fn build_list_offsets_response(
+    header: &RequestHeader,
+    level: IsolationLevel,
+    topics: Vec<TopicOffsetLookups>,
+) -> Result<Response, Disconnect> {
     let topics = topics.into_iter().map(|(name, parts)| {
-        let partitions = parts.into_iter().map(|(partition_index, wanted)| {
+        let partitions = parts.into_iter().map(|(partition_index, lookup)| {
             let mut response = wire::ListOffsetsPartitionResponse { partition_index, ..Default::default() };
-            let listed = wanted.and_then(|(partition, spec)| list_offset(call, level, &partition, spec, &mut response));
-            wire::ListOffsetsPartitionResponse { error_code: Refused::of(listed).error_code, ..response }
+            let listed =
+                lookup.and_then(|(partition, spec)| list_offset(header, level, &partition, spec, &mut response));
+            wire::ListOffsetsPartitionResponse { error_code: ApiError::from_result(listed).error_code, ..response }
         });
         wire::ListOffsetsTopicResponse { partitions: partitions.collect(), name: text(name), ..Default::default() }
     });
-    Answer::to(call, &wire::ListOffsetsResponseData { topics: topics.collect(), ..Default::default() })
+    Response::encode(header, &wire::ListOffsetsResponseData { topics: topics.collect(), ..Default::default() })
 }
 
 fn list_offset(
-    call: &Call,
+    header: &RequestHeader,
     level: IsolationLevel,
     partition: &Partition,
     spec: OffsetSpec,
     response: &mut wire::ListOffsetsPartitionResponse,
-) -> Result<(), Refused> {
+) -> Result<(), ApiError> {
     let (found, end) = (partition.list_offset(spec)?, partition.end_at(level)?);
     let found = match spec {
         OffsetSpec::Latest => found.map(|found| TimestampOffset { offset: end, ..found }),
@@ -100,7 +108,7 @@ fn list_offset(
     };
     if let Some(found) = found {
         (response.timestamp, response.offset) = (found.timestamp, found.offset);
-        response.leader_epoch = partition.leader_epoch_at(found.offset).filter(|_| 4 <= call.version).unwrap_or(-1);
+        response.leader_epoch = partition.leader_epoch_at(found.offset).filter(|_| 4 <= header.version).unwrap_or(-1);
     }
     Ok(())
 }
@@ -112,61 +120,72 @@ fn appended(partition: &Arc<Partition>) -> Option<PendingWrite> {
 
 pub(super) fn offset_for_leader_epoch(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::OffsetForLeaderEpochRequestData,
 ) -> Result<wire::OffsetForLeaderEpochResponseData, Disconnect> {
-    check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let topics = request.topics.into_iter().map(|asked| {
-        let topic = find_topic(client, Operation::Describe, asked.topic.as_str());
-        let partitions = asked.partitions.iter().map(|asked| {
-            let end = partition_in_epoch(&topic, asked.partition, asked.current_leader_epoch)
-                .and_then(|partition| Ok(partition.log()?.end_of_epoch(asked.leader_epoch)));
-            let known = end.as_ref().ok().copied().flatten().filter(|_| 0 <= asked.leader_epoch);
-            let ((leader_epoch, end_offset), error_code) = (known.unwrap_or((-1, -1)), Refused::of(end).error_code);
-            EpochEndOffset { error_code, partition: asked.partition, leader_epoch, end_offset, ..Default::default() }
+    check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    let topics = request.topics.into_iter().map(|requested| {
+        let topic = find_topic(client, Operation::Describe, requested.topic.as_str());
+        let partitions = requested.partitions.iter().map(|requested| {
+            let end = partition_in_epoch(&topic, requested.partition, requested.current_leader_epoch)
+                .and_then(|partition| Ok(partition.log()?.end_of_epoch(requested.leader_epoch)));
+            let known = end.as_ref().ok().copied().flatten().filter(|_| 0 <= requested.leader_epoch);
+            let ((leader_epoch, end_offset), error_code) =
+                (known.unwrap_or((-1, -1)), ApiError::from_result(end).error_code);
+            EpochEndOffset {
+                error_code,
+                partition: requested.partition,
+                leader_epoch,
+                end_offset,
+                ..Default::default()
+            }
         });
-        wire::OffsetForLeaderTopicResult { partitions: partitions.collect(), topic: asked.topic, ..Default::default() }
+        wire::OffsetForLeaderTopicResult {
+            partitions: partitions.collect(),
+            topic: requested.topic,
+            ..Default::default()
+        }
     });
     Ok(wire::OffsetForLeaderEpochResponseData { topics: topics.collect(), ..Default::default() })
 }
 
 pub(super) fn delete_records(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::DeleteRecordsRequestData,
 ) -> Result<wire::DeleteRecordsResponseData, Disconnect> {
-    check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let topics = request.topics.into_iter().map(|asked| {
-        let topic = find_topic(client, Operation::Delete, asked.name.as_str());
-        let partitions = asked.partitions.iter().map(|asked| {
-            let start = partition_in_epoch(&topic, asked.partition_index, -1).and_then(|partition| {
-                client.engine().check_change(partition.name().topic())?;
+    check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    let topics = request.topics.into_iter().map(|requested| {
+        let topic = find_topic(client, Operation::Delete, requested.name.as_str());
+        let partitions = requested.partitions.iter().map(|requested| {
+            let start = partition_in_epoch(&topic, requested.partition_index, -1).and_then(|partition| {
+                client.engine().check_topic_is_mutable(partition.name().topic())?;
                 let _ = appended(&partition).map(|all| all.wait()); // a failed log reports its current offsets
-                match asked.offset {
+                match requested.offset {
                     ..-1 => Err(ErrorCode::OffsetOutOfRange.into()),
                     -1 => Ok(partition.delete_records(partition.high_watermark()?)?),
                     before => Ok(partition.delete_records(before)?),
                 }
             });
             wire::DeleteRecordsPartitionResult {
-                partition_index: asked.partition_index,
+                partition_index: requested.partition_index,
                 low_watermark: *start.as_ref().unwrap_or(&-1),
-                error_code: Refused::of(start).error_code,
+                error_code: ApiError::from_result(start).error_code,
                 ..Default::default()
             }
         });
-        wire::DeleteRecordsTopicResult { partitions: partitions.collect(), name: asked.name, ..Default::default() }
+        wire::DeleteRecordsTopicResult { partitions: partitions.collect(), name: requested.name, ..Default::default() }
     });
     Ok(wire::DeleteRecordsResponseData { topics: topics.collect(), ..Default::default() })
 }
 
 /// Looks up a partition and validates the client's leader epoch. An epoch of -1 skips the validation.
 pub(super) fn partition_in_epoch(
-    topic: &FoundTopic,
+    topic: &TopicLookup,
     number: i32,
     leader_epoch: i32,
-) -> Result<Arc<Partition>, Refused> {
-    let partition = topic.as_ref().map_err(Refused::clone)?.partition(number)?;
+) -> Result<Arc<Partition>, ApiError> {
+    let partition = topic.as_ref().map_err(ApiError::clone)?.partition(number)?;
     match leader_epoch.cmp(&latest_epoch(partition)) {
         Ordering::Less if 0 <= leader_epoch => Err(ErrorCode::FencedLeaderEpoch.into()),
         Ordering::Greater => Err(ErrorCode::UnknownLeaderEpoch.into()),

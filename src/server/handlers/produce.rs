@@ -2,16 +2,16 @@
 
 use tokio::time::{Instant, timeout_at};
 
-use super::metadata::{FoundTopic, find_topic};
-use super::{Request, Underway, millis, transactions};
+use super::metadata::{TopicLookup, find_topic};
+use super::{Request, ResponseFuture, millis, transactions};
 use crate::config::{StoreFullPolicy, TopicCompression};
 use crate::error::{Error, ErrorKind};
 use crate::record::{BatchHeader, Compression, ProducerEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::PartitionProduceResponse;
-use crate::server::protocol::{Answer, Call, Disconnect, ErrorCode, ProduceRequest, Refused, text, wire};
-use crate::server::threads::Lane;
+use crate::server::protocol::{ApiError, Disconnect, ErrorCode, ProduceRequest, RequestHeader, Response, text, wire};
+use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::topic::{AppendedBatch, Partition, PendingWrite};
 use crate::types::{Durability, NO_TIMESTAMP};
@@ -20,18 +20,18 @@ use crate::wait::CompletionFuture;
 const ACKS_ALL: i16 = -1;
 
 /// The first `Produce` version that allows zstd batches.
-const WITH_ZSTD: i16 = 7;
+const ZSTD_VERSION: i16 = 7;
 
 /// The error for a rejected batch, and the errors of the individual records that caused it.
-struct Failure(Refused, Vec<wire::BatchIndexAndErrorMessage>);
+struct BatchError(ApiError, Vec<wire::BatchIndexAndErrorMessage>);
 
-impl From<Refused> for Failure {
-    fn from(refused: Refused) -> Self {
-        Failure(refused, Vec::new())
+impl From<ApiError> for BatchError {
+    fn from(api_error: ApiError) -> Self {
+        BatchError(api_error, Vec::new())
     }
 }
 
-impl From<Error> for Failure {
+impl From<Error> for BatchError {
     fn from(error: Error) -> Self {
         let records = error.record_errors().iter().map(|record| wire::BatchIndexAndErrorMessage {
             batch_index: i32::try_from(record.index).unwrap_or(i32::MAX),
@@ -39,7 +39,7 @@ impl From<Error> for Failure {
             ..Default::default()
         });
         let records = records.collect();
-        Failure(error.into(), records)
+        BatchError(error.into(), records)
     }
 }
 
@@ -58,44 +58,46 @@ impl PendingBatch {
 
     /// Whether the response waits for durability. A transactional batch always does, because its producer cannot send it again
     /// after a restart of the server.
-    fn is_awaited(&self, request: &ProduceRequest) -> bool {
+    fn needs_durability(&self, request: &ProduceRequest) -> bool {
         request.acks == ACKS_ALL || self.producer.is_some()
     }
 }
 
-type Taken = Result<PendingBatch, Failure>;
+type AppendResult = Result<PendingBatch, BatchError>;
 
 /// Appends the batches of a request. The returned future responds once they are as durable as `acks` and their topics
 /// require.
-pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Result<Underway, Disconnect> {
-    let mut request = ProduceRequest::read(&call, body)?;
-    let mut taken = Vec::new();
+pub(super) async fn produce(Request { client, header, body }: Request<'_>) -> Result<ResponseFuture, Disconnect> {
+    let mut request = ProduceRequest::read(&header, body)?;
+    let mut appended = Vec::new();
     for topic in &request.topics {
         let found = writable_topic(&client, &request, &topic.name);
-        for (number, at) in &topic.batches {
-            taken.push(take(&client, &call, &request, &found, *number, &mut body[at.clone()]).await);
+        for (number, range) in &topic.batches {
+            appended.push(
+                append_partition_batch(&client, &header, &request, &found, *number, &mut body[range.clone()]).await,
+            );
         }
     }
     if request.acks == 0 {
         // With acks=0 there is no response to carry an error. Closing the connection makes the client refresh its
         // metadata.
-        if let Some(failure) = taken.into_iter().find_map(Result::err) {
-            let code = ErrorCode::from(failed(failure).error_code);
+        if let Some(failure) = appended.into_iter().find_map(Result::err) {
+            let code = ErrorCode::from(error_response(failure).error_code);
             return Err(Disconnect::because(format_args!("records sent with acks=0 were rejected: {code:?}")));
         }
-        return Ok(Box::pin(async { Ok(Answer::default()) }));
+        return Ok(Box::pin(async { Ok(Response::default()) }));
     }
     let deadline = Instant::now() + millis(request.timeout_ms);
     // Request the syncs after all appends, so that the partitions of a request are synced together.
-    for pending in taken.iter().flatten().filter(|pending| pending.is_awaited(&request)) {
+    for pending in appended.iter().flatten().filter(|pending| pending.needs_durability(&request)) {
         pending.recorded().request_sync();
     }
     Ok(Box::pin(async move {
-        let (mut taken, mut responses) = (taken.into_iter(), Vec::with_capacity(request.topics.len()));
+        let (mut appended, mut responses) = (appended.into_iter(), Vec::with_capacity(request.topics.len()));
         for topic in std::mem::take(&mut request.topics) {
             let mut partition_responses = Vec::with_capacity(topic.batches.len());
-            for ((index, _), taken) in topic.batches.into_iter().zip(&mut taken) {
-                let response = acknowledge(&client, &request, taken, deadline).await.unwrap_or_else(failed);
+            for ((index, _), appended) in topic.batches.into_iter().zip(&mut appended) {
+                let response = acknowledge(&client, &request, appended, deadline).await.unwrap_or_else(error_response);
                 partition_responses.push(PartitionProduceResponse { index, ..response });
             }
             responses.push(wire::TopicProduceResponse {
@@ -104,46 +106,55 @@ pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Resu
                 ..Default::default()
             });
         }
-        Answer::to(&call, &wire::ProduceResponseData { responses, ..Default::default() })
+        Response::encode(&header, &wire::ProduceResponseData { responses, ..Default::default() })
     }))
 }
 
-async fn take(
+async fn append_partition_batch(
     client: &Client,
-    call: &Call,
+    call: &RequestHeader,
     request: &ProduceRequest,
-    topic: &FoundTopic,
+    topic: &TopicLookup,
     number: i32,
     batch: &mut [u8],
-) -> Taken {
-    let codec = BatchHeader::of_whole(batch).and_then(|header| header.compression().ok()).unwrap_or(Compression::None);
-    let topic = topic.as_ref().map_err(Refused::clone)?;
-    if codec == Compression::Zstd && call.version < WITH_ZSTD {
-        return Err(Refused::from(ErrorCode::UnsupportedCompressionType).into());
+) -> AppendResult {
+    let codec = BatchHeader::from_prefix_unchecked(batch)
+        .and_then(|header| header.compression().ok())
+        .unwrap_or(Compression::None);
+    let topic = topic.as_ref().map_err(ApiError::clone)?;
+    if codec == Compression::Zstd && call.version < ZSTD_VERSION {
+        return Err(ApiError::from(ErrorCode::UnsupportedCompressionType).into());
     }
     let (partition, producer) = (topic.partition(number)?, transactions::producer_of(batch));
     let (engine, len) = (client.engine(), batch.len() as u64);
     let mut appended = match (codec, topic.config().get_compression_type()) {
         (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch),
-        _ => client.node.lanes.run_here(Lane::Batches, || append(client, request, partition, batch)).await,
+        _ => {
+            client
+                .node
+                .work_queues
+                .run_in_place(WorkQueue::SlowAppends, || append(client, request, partition, batch))
+                .await
+        }
     };
     // Under other policies, a full directory is a retriable error. Clients then block by retrying.
     if engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest
         && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
     {
-        let with_room = || engine.topics.drop_oldest(len).and_then(|()| append(client, request, partition, batch));
-        appended = client.node.lanes.run_here(Lane::Batches, with_room).await;
+        let evict_and_append =
+            || engine.topics.drop_oldest(len).and_then(|()| append(client, request, partition, batch));
+        appended = client.node.work_queues.run_in_place(WorkQueue::SlowAppends, evict_and_append).await;
     }
-    let failure = |error| transactions::in_other_words(call, &error).map_or_else(|| error.into(), Failure::from);
+    let failure = |error| transactions::translate_error(call, &error).map_or_else(|| error.into(), BatchError::from);
     Ok(PendingBatch { batch: appended.map_err(failure)?, partition: Arc::clone(partition), producer })
 }
 
-fn writable_topic(client: &Client, request: &ProduceRequest, name: &str) -> FoundTopic {
+fn writable_topic(client: &Client, request: &ProduceRequest, name: &str) -> TopicLookup {
     if let Some(id) = &request.transactional_id {
-        client.check(Operation::Write, Resource::TransactionalId(id))?;
+        client.authorize(Operation::Write, Resource::TransactionalId(id))?;
     }
     if !(ACKS_ALL..=1).contains(&request.acks) {
-        client.check(Operation::Write, Resource::Topic(name))?;
+        client.authorize(Operation::Write, Resource::Topic(name))?;
         return Err(ErrorCode::InvalidRequiredAcks.into());
     }
     find_topic(client, Operation::Write, name)
@@ -156,9 +167,9 @@ fn append(
     batch: &mut [u8],
 ) -> Result<AppendedBatch, Error> {
     // Limit decompression by a server setting, because clients can choose the topic's own limit.
-    let inflated_max = client.node.config.get_queued_max_request_bytes();
+    let max_decompressed_bytes = client.node.config.get_queued_max_request_bytes();
     let id = request.transactional_id.as_deref();
-    partition.take_batch(batch, id.is_some(), inflated_max, |checked| match id {
+    partition.validate_and_append(batch, id.is_some(), max_decompressed_bytes, |checked| match id {
         Some(id) => transactions::append(client.engine(), id, partition, checked),
         None => partition.append(checked, Durability::Os, false),
     })
@@ -168,13 +179,13 @@ fn append(
 async fn acknowledge(
     client: &Client,
     request: &ProduceRequest,
-    taken: Taken,
+    appended: AppendResult,
     deadline: Instant,
-) -> Result<PartitionProduceResponse, Failure> {
-    let pending = taken?;
-    if pending.is_awaited(request) {
+) -> Result<PartitionProduceResponse, BatchError> {
+    let pending = appended?;
+    if pending.needs_durability(request) {
         let kept = timeout_at(deadline, CompletionFuture::new(pending.recorded())).await;
-        kept.map_err(|_| Refused::from(ErrorCode::RequestTimedOut))??;
+        kept.map_err(|_| ApiError::from(ErrorCode::RequestTimedOut))??;
     }
     let PendingBatch { batch, partition, producer } = pending;
     if let Some((id, producer)) = request.transactional_id.as_deref().zip(producer) {
@@ -188,6 +199,8 @@ async fn acknowledge(
     })
 }
 
-fn failed(Failure(Refused { error_code, error_message }, record_errors): Failure) -> PartitionProduceResponse {
+fn error_response(
+    BatchError(ApiError { error_code, error_message }, record_errors): BatchError,
+) -> PartitionProduceResponse {
     PartitionProduceResponse { error_code, error_message, record_errors, base_offset: -1, ..Default::default() }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::metadata::find_topic;
-use super::owned;
+use super::to_optional_string;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::{
@@ -11,36 +11,38 @@ use crate::server::protocol::wire::{
     share_group_describe_response as described, share_group_heartbeat_response as assigned,
 };
 use crate::server::protocol::{
-    Call, Disconnect, ErrorCode, KafkaString, KafkaUuid, Refused, check_count, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, check_item_count, distinct, text, wire,
 };
-use crate::share::wire::{DescribedMember, Heartbeat, MemberName};
+use crate::share::wire::{DescribedMember, Heartbeat, MemberKey};
 
 /// Maximum length of a member id in bytes. Kafka's clients use 22.
-const MEMBER_ID_LEN_MAX: usize = 255;
+const MAX_MEMBER_ID_BYTES: usize = 255;
 
 pub(super) fn share_group_heartbeat(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: HeartbeatRequest,
 ) -> Result<Response, Disconnect> {
-    check_count(request.subscribed_topic_names.as_ref().map(Vec::len))?;
-    let refused = |Refused { error_code, error_message }| Response { error_code, error_message, ..Default::default() };
-    Ok(heartbeat(client, call, request).unwrap_or_else(refused))
+    check_item_count(request.subscribed_topic_names.as_ref().map(Vec::len))?;
+    let error_response =
+        |ApiError { error_code, error_message }| Response { error_code, error_message, ..Default::default() };
+    Ok(heartbeat(client, header, request).unwrap_or_else(error_response))
 }
 
-fn heartbeat(client: &Client, call: &Call, asked: HeartbeatRequest) -> Result<Response, Refused> {
-    let name = member_name(client, asked.group_id.as_str(), asked.member_id.as_str())?;
-    let topics = asked.subscribed_topic_names.map(|topics| Vec::from_iter(topics.iter().map(KafkaString::to_string)));
-    topics.iter().flatten().try_for_each(|topic| client.check(Operation::Describe, Resource::Topic(topic)))?;
-    let answer = client.node.share_members.heartbeat(Heartbeat {
+fn heartbeat(client: &Client, header: &RequestHeader, requested: HeartbeatRequest) -> Result<Response, ApiError> {
+    let name = member_name(client, requested.group_id.as_str(), requested.member_id.as_str())?;
+    let topics =
+        requested.subscribed_topic_names.map(|topics| Vec::from_iter(topics.iter().map(KafkaString::to_string)));
+    topics.iter().flatten().try_for_each(|topic| client.authorize(Operation::Describe, Resource::Topic(topic)))?;
+    let result = client.node.share_members.heartbeat(Heartbeat {
         name,
-        epoch: asked.member_epoch,
+        epoch: requested.member_epoch,
         topics,
-        rack: owned(&asked.rack_id),
-        client_id: call.client_id.clone(),
+        rack: to_optional_string(&requested.rack_id),
+        client_id: header.client_id.clone(),
         host: client.host(),
     })?;
-    let assignment = answer.assignment.map(|topics| {
+    let assignment = result.assignment.map(|topics| {
         let topics = topics.into_iter().map(|(id, count)| assigned::TopicPartitions {
             topic_id: KafkaUuid::from_uuid(id),
             partitions: (0..count).collect(),
@@ -49,24 +51,24 @@ fn heartbeat(client: &Client, call: &Call, asked: HeartbeatRequest) -> Result<Re
         Box::new(assigned::Assignment { topic_partitions: topics.collect(), ..Default::default() })
     });
     Ok(Response {
-        member_id: Some(asked.member_id),
-        member_epoch: answer.epoch,
-        heartbeat_interval_ms: in_millis(answer.interval),
+        member_id: Some(requested.member_id),
+        member_epoch: result.epoch,
+        heartbeat_interval_ms: in_millis(result.interval),
         assignment,
         ..Default::default()
     })
 }
 
 /// Authorizes access to the group, validates the member id, and returns both as a member name.
-pub(super) fn member_name(client: &Client, group: &str, id: &str) -> Result<MemberName, Refused> {
-    client.check(Operation::Read, Resource::Group(group))?;
-    if id.is_empty() || MEMBER_ID_LEN_MAX < id.len() {
-        return Err(Refused::new(
+pub(super) fn member_name(client: &Client, group: &str, id: &str) -> Result<MemberKey, ApiError> {
+    client.authorize(Operation::Read, Resource::Group(group))?;
+    if id.is_empty() || MAX_MEMBER_ID_BYTES < id.len() {
+        return Err(ApiError::new(
             ErrorCode::InvalidRequest,
-            format!("a member id must have 1 to {MEMBER_ID_LEN_MAX} bytes"),
+            format!("a member id must have 1 to {MAX_MEMBER_ID_BYTES} bytes"),
         ));
     }
-    Ok(MemberName { group: group.to_owned(), id: id.to_owned() })
+    Ok(MemberKey { group: group.to_owned(), id: id.to_owned() })
 }
 
 pub(super) fn in_millis(time: Duration) -> i32 {
@@ -75,22 +77,22 @@ pub(super) fn in_millis(time: Duration) -> i32 {
 
 pub(super) fn share_group_describe(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::ShareGroupDescribeRequestData,
 ) -> Result<wire::ShareGroupDescribeResponseData, Disconnect> {
     let groups = distinct(request.group_ids, KafkaString::clone)?.into_iter().map(|group_id| {
-        let group = describe(client, group_id.as_str()).unwrap_or_else(|Refused { error_code, error_message }| {
+        let group = describe(client, group_id.as_str()).unwrap_or_else(|ApiError { error_code, error_message }| {
             described::DescribedGroup { error_code, error_message, ..Default::default() }
         });
         let authorized_operations =
-            client.operations(Resource::Group(group_id.as_str()), request.include_authorized_operations);
+            client.authorized_operations(Resource::Group(group_id.as_str()), request.include_authorized_operations);
         described::DescribedGroup { group_id, authorized_operations, ..group }
     });
     Ok(wire::ShareGroupDescribeResponseData { groups: groups.collect(), ..Default::default() })
 }
 
-fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, Refused> {
-    client.check(Operation::Describe, Resource::Group(name))?;
+fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, ApiError> {
+    client.authorize(Operation::Describe, Resource::Group(name))?;
     let members = client.node.share_members.describe(name)?;
     // No member's assignment depends on another's, so the group needs no epoch of its own.
     let epoch = members.iter().map(|member| member.epoch).max().unwrap_or(1);
@@ -105,8 +107,11 @@ fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, Re
 }
 
 fn describe_member(client: &Client, member: DescribedMember) -> described::Member {
-    let names =
-        member.topics.iter().map(|name| &**name).filter(|name| client.may(Operation::Describe, Resource::Topic(name)));
+    let names = member
+        .topics
+        .iter()
+        .map(|name| &**name)
+        .filter(|name| client.is_authorized(Operation::Describe, Resource::Topic(name)));
     let topics = names.clone().filter_map(|name| find_topic(client, Operation::Describe, name).ok());
     let topics = topics.map(|topic| described::TopicPartitions {
         topic_id: KafkaUuid::from_uuid(topic.id()),

@@ -6,7 +6,9 @@ use super::metadata::{find_topic, latest_epoch};
 use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
-use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaUuid, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_item_count, distinct, text, wire,
+};
 use crate::share::SharePartitionDescription;
 use crate::sync::Arc;
 use crate::topic::Topic;
@@ -14,15 +16,15 @@ use crate::types::TopicPartition;
 
 pub(super) fn describe_share_group_offsets(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::DescribeShareGroupOffsetsRequestData,
 ) -> Result<wire::DescribeShareGroupOffsetsResponseData, Disconnect> {
-    check_count(
+    check_item_count(
         request.groups.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partitions.len()),
     )?;
-    let groups = distinct(request.groups, |group| group.group_id.clone())?.into_iter().map(|asked| {
-        let (topics, Refused { error_code, error_message }) = split(describe(client, call, &asked));
-        let group_id = asked.group_id;
+    let groups = distinct(request.groups, |group| group.group_id.clone())?.into_iter().map(|requested| {
+        let (topics, ApiError { error_code, error_message }) = split_result(describe(client, header, &requested));
+        let group_id = requested.group_id;
         wire::DescribeShareGroupOffsetsResponseGroup {
             group_id,
             topics,
@@ -37,34 +39,34 @@ pub(super) fn describe_share_group_offsets(
 /// Describes one group's offsets. An unknown group, topic or partition has no offsets, which is not an error.
 fn describe(
     client: &Client,
-    call: &Call,
-    asked: &wire::DescribeShareGroupOffsetsRequestGroup,
-) -> Result<Vec<wire::DescribeShareGroupOffsetsResponseTopic>, Refused> {
-    client.check(Operation::Describe, Resource::Group(asked.group_id.as_str()))?;
-    let known = match client.engine().shares.describe(asked.group_id.as_str()) {
+    header: &RequestHeader,
+    requested: &wire::DescribeShareGroupOffsetsRequestGroup,
+) -> Result<Vec<wire::DescribeShareGroupOffsetsResponseTopic>, ApiError> {
+    client.authorize(Operation::Describe, Resource::Group(requested.group_id.as_str()))?;
+    let known = match client.engine().shares.describe(requested.group_id.as_str()) {
         Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
         group => group?.partitions,
     };
     let known: BTreeMap<_, _> =
         known.iter().map(|one| ((one.partition.topic(), one.partition.partition()), one)).collect();
-    let mut wanted = BTreeMap::<_, Vec<i32>>::new();
-    for topic in asked.topics.iter().flatten() {
-        wanted.entry(topic.topic_name.as_str()).or_default().extend(&topic.partitions);
+    let mut selected = BTreeMap::<_, Vec<i32>>::new();
+    for topic in requested.topics.iter().flatten() {
+        selected.entry(topic.topic_name.as_str()).or_default().extend(&topic.partitions);
     }
-    if asked.topics.is_none() {
+    if requested.topics.is_none() {
         for (name, number) in known.keys() {
-            wanted.entry(name).or_default().push(*number);
+            selected.entry(name).or_default().push(*number);
         }
-        wanted.retain(|name, _| client.may(Operation::Describe, Resource::Topic(name)));
+        selected.retain(|name, _| client.is_authorized(Operation::Describe, Resource::Topic(name)));
     }
-    let topics = wanted.into_iter().map(|(name, numbers)| {
-        let error_code = Refused::of(client.check(Operation::Describe, Resource::Topic(name))).error_code;
+    let topics = selected.into_iter().map(|(name, numbers)| {
+        let error_code = ApiError::from_result(client.authorize(Operation::Describe, Resource::Topic(name))).error_code;
         let partitions = numbers.into_iter().map(|partition_index| {
             let found = known.get(&(name, partition_index)).copied().filter(|_| error_code == 0);
             wire::DescribeShareGroupOffsetsResponsePartition {
                 partition_index,
                 error_code,
-                ..position(client, call, found)
+                ..position(client, header, found)
             }
         });
         wire::DescribeShareGroupOffsetsResponseTopic {
@@ -79,25 +81,25 @@ fn describe(
 
 fn position(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     found: Option<&SharePartitionDescription>,
 ) -> wire::DescribeShareGroupOffsetsResponsePartition {
     let partition = found.and_then(|found| client.engine().topics.partition(&found.partition).ok());
     wire::DescribeShareGroupOffsetsResponsePartition {
         start_offset: found.map_or(-1, |found| found.start),
         leader_epoch: partition.map_or(-1, |partition| latest_epoch(&partition)),
-        lag: found.and_then(|found| found.backlog).filter(|_| 1 <= call.version).unwrap_or(-1),
+        lag: found.and_then(|found| found.backlog).filter(|_| 1 <= header.version).unwrap_or(-1),
         ..Default::default()
     }
 }
 
 pub(super) fn alter_share_group_offsets(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::AlterShareGroupOffsetsRequestData,
 ) -> Result<wire::AlterShareGroupOffsetsResponseData, Disconnect> {
-    check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let (responses, Refused { error_code, error_message }) = split(alter(client, request));
+    check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    let (responses, ApiError { error_code, error_message }) = split_result(alter(client, request));
     Ok(wire::AlterShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
 }
 
@@ -106,17 +108,17 @@ pub(super) fn alter_share_group_offsets(
 fn alter(
     client: &Client,
     request: wire::AlterShareGroupOffsetsRequestData,
-) -> Result<Vec<wire::AlterShareGroupOffsetsResponseTopic>, Refused> {
+) -> Result<Vec<wire::AlterShareGroupOffsetsResponseTopic>, ApiError> {
     let (engine, group) = (client.engine(), request.group_id.as_str());
-    client.check(Operation::Read, Resource::Group(group))?;
+    client.authorize(Operation::Read, Resource::Group(group))?;
     let mut offsets: Vec<(TopicPartition, _)> = Vec::new();
-    let topics = request.topics.into_iter().map(|asked| {
-        let topic = find_topic(client, Operation::Read, asked.topic_name.as_str());
-        let partitions = asked.partitions.iter().map(|asked| {
-            let partition_index = asked.partition_index;
-            let Refused { error_code, error_message } = Refused::of(topic.clone().and_then(|topic| {
+    let topics = request.topics.into_iter().map(|requested| {
+        let topic = find_topic(client, Operation::Read, requested.topic_name.as_str());
+        let partitions = requested.partitions.iter().map(|requested| {
+            let partition_index = requested.partition_index;
+            let ApiError { error_code, error_message } = ApiError::from_result(topic.clone().and_then(|topic| {
                 let partition = topic.partition(partition_index)?;
-                let offset = asked.start_offset.max(partition.log_start()?).min(partition.high_watermark()?);
+                let offset = requested.start_offset.max(partition.log_start()?).min(partition.high_watermark()?);
                 offsets.push((partition.name().clone(), offset));
                 Ok(())
             }));
@@ -127,30 +129,30 @@ fn alter(
                 ..Default::default()
             }
         });
-        let (topic_name, topic_id, partitions) = (asked.topic_name, id_of(&topic), partitions.collect());
+        let (topic_name, topic_id, partitions) = (requested.topic_name, id_of(&topic), partitions.collect());
         wire::AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions, ..Default::default() }
     });
     let topics = topics.collect();
-    match engine.coordinator.begin_share_group(group).and_then(|()| engine.shares.reset(group, &offsets)) {
+    match engine.coordinator.register_share_group(group).and_then(|()| engine.shares.reset(group, &offsets)) {
         Err(error) if matches!(error.kind(), ErrorKind::InconsistentGroupProtocol { .. }) => {
-            Err(Refused::new(ErrorCode::GroupIdNotFound, format!("{group} is not a share group")))
+            Err(ApiError::new(ErrorCode::GroupIdNotFound, format!("{group} is not a share group")))
         }
-        outcome => outcome.map(|()| topics).map_err(Refused::by_coordinator),
+        outcome => outcome.map(|()| topics).map_err(ApiError::from_coordinator),
     }
 }
 
 pub(super) fn delete_share_group_offsets(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::DeleteShareGroupOffsetsRequestData,
 ) -> Result<wire::DeleteShareGroupOffsetsResponseData, Disconnect> {
     let (group, topics) = (request.group_id.as_str(), distinct(request.topics, |topic| topic.topic_name.clone())?);
     let deleted = topics.into_iter().map(|wire::DeleteShareGroupOffsetsRequestTopic { topic_name, .. }| {
         let topic = find_topic(client, Operation::Read, topic_name.as_str());
         if topic.is_ok() {
-            client.engine().shares.delete_offsets(group, topic_name.as_str()).map_err(Refused::by_coordinator)?;
+            client.engine().shares.delete_offsets(group, topic_name.as_str()).map_err(ApiError::from_coordinator)?;
         }
-        let (topic_id, Refused { error_code, error_message }) = (id_of(&topic), Refused::of(topic));
+        let (topic_id, ApiError { error_code, error_message }) = (id_of(&topic), ApiError::from_result(topic));
         Ok(wire::DeleteShareGroupOffsetsResponseTopic {
             topic_name,
             topic_id,
@@ -159,16 +161,16 @@ pub(super) fn delete_share_group_offsets(
             ..Default::default()
         })
     });
-    let allowed = client.check(Operation::Delete, Resource::Group(group));
-    let (responses, Refused { error_code, error_message }) = split(allowed.and_then(|()| deleted.collect()));
+    let allowed = client.authorize(Operation::Delete, Resource::Group(group));
+    let (responses, ApiError { error_code, error_message }) = split_result(allowed.and_then(|()| deleted.collect()));
     Ok(wire::DeleteShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
 }
 
-fn id_of(topic: &Result<Arc<Topic>, Refused>) -> KafkaUuid {
+fn id_of(topic: &Result<Arc<Topic>, ApiError>) -> KafkaUuid {
     KafkaUuid::from_uuid(topic.as_ref().map(|topic| topic.id()).unwrap_or_default())
 }
 
 /// Splits a result into the list and the error, because a response has a field for each.
-fn split<T>(outcome: Result<Vec<T>, Refused>) -> (Vec<T>, Refused) {
-    outcome.map_or_else(|refused| (Vec::new(), refused), |list| (list, Refused::default()))
+fn split_result<T>(outcome: Result<Vec<T>, ApiError>) -> (Vec<T>, ApiError) {
+    outcome.map_or_else(|api_error| (Vec::new(), api_error), |list| (list, ApiError::default()))
 }

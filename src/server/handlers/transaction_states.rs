@@ -6,28 +6,30 @@ use super::metadata::find_topic;
 use super::offsets::partition_in_epoch;
 use crate::client::TopicPattern;
 use crate::server::access::{Operation, Resource};
-use crate::server::client::{Client, ID_LEN_MAX};
+use crate::server::client::{Client, MAX_ID_BYTES};
 use crate::server::protocol::wire::{
     describe_producers_response as producers, describe_transactions_response as described,
     list_transactions_response as listed,
 };
-use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, distinct, text, wire,
+};
 use crate::topic::Partition;
 use crate::transaction::TransactionState;
 
 pub(super) fn describe_producers(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::DescribeProducersRequestData,
 ) -> Result<wire::DescribeProducersResponseData, Disconnect> {
-    check_count(request.topics.iter().map(|topic| topic.partition_indexes.len()))?;
+    check_item_count(request.topics.iter().map(|topic| topic.partition_indexes.len()))?;
     let mut topics = Vec::new();
-    for asked in distinct(request.topics, |topic| topic.name.clone())? {
-        let topic = find_topic(client, Operation::Read, asked.name.as_str());
-        let partitions = distinct(asked.partition_indexes, |number| *number)?.into_iter().map(|partition_index| {
+    for requested in distinct(request.topics, |topic| topic.name.clone())? {
+        let topic = find_topic(client, Operation::Read, requested.name.as_str());
+        let partitions = distinct(requested.partition_indexes, |number| *number)?.into_iter().map(|partition_index| {
             let mut found = partition_in_epoch(&topic, partition_index, -1).and_then(|found| producers_of(&found));
             let active_producers = found.as_mut().map(std::mem::take).unwrap_or_default();
-            let Refused { error_code, error_message } = Refused::of(found);
+            let ApiError { error_code, error_message } = ApiError::from_result(found);
             producers::PartitionResponse {
                 partition_index,
                 error_code,
@@ -37,7 +39,7 @@ pub(super) fn describe_producers(
             }
         });
         topics.push(producers::TopicResponse {
-            name: asked.name,
+            name: requested.name,
             partitions: partitions.collect(),
             ..Default::default()
         });
@@ -45,7 +47,7 @@ pub(super) fn describe_producers(
     Ok(wire::DescribeProducersResponseData { topics, ..Default::default() })
 }
 
-fn producers_of(partition: &Partition) -> Result<Vec<producers::ProducerState>, Refused> {
+fn producers_of(partition: &Partition) -> Result<Vec<producers::ProducerState>, ApiError> {
     let known = partition.log()?.producers(partition.clock().now())?;
     let states = known.into_iter().map(|(producer_id, state)| producers::ProducerState {
         producer_id,
@@ -61,14 +63,14 @@ fn producers_of(partition: &Partition) -> Result<Vec<producers::ProducerState>, 
 
 pub(super) fn describe_transactions(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::DescribeTransactionsRequestData,
 ) -> Result<wire::DescribeTransactionsResponseData, Disconnect> {
     let states =
         distinct(request.transactional_ids, Clone::clone)?.into_iter().map(|transactional_id| {
             match describe(client, transactional_id.as_str()) {
                 Ok(state) => described::TransactionState { transactional_id, ..state },
-                Err(Refused { error_code, .. }) => {
+                Err(ApiError { error_code, .. }) => {
                     described::TransactionState { transactional_id, error_code, ..Default::default() }
                 }
             }
@@ -76,17 +78,19 @@ pub(super) fn describe_transactions(
     Ok(wire::DescribeTransactionsResponseData { transaction_states: states.collect(), ..Default::default() })
 }
 
-fn describe(client: &Client, id: &str) -> Result<described::TransactionState, Refused> {
-    client.check(Operation::Describe, Resource::TransactionalId(id))?;
+fn describe(client: &Client, id: &str) -> Result<described::TransactionState, ApiError> {
+    client.authorize(Operation::Describe, Resource::TransactionalId(id))?;
     let known = client.engine().transactions.describe(id).ok_or(ErrorCode::TransactionalIdNotFound)?;
-    let topics =
-        known.topics().into_iter().filter(|(topic, _)| client.may(Operation::Describe, Resource::Topic(topic)));
+    let topics = known
+        .topics()
+        .into_iter()
+        .filter(|(topic, _)| client.is_authorized(Operation::Describe, Resource::Topic(topic)));
     let topics =
         topics.map(|(topic, partitions)| described::TopicData { topic: text(topic), partitions, ..Default::default() });
     Ok(described::TransactionState {
         transaction_state: name_of(known.state),
         transaction_timeout_ms: known.timeout_ms,
-        transaction_start_time_ms: known.began,
+        transaction_start_time_ms: known.start_time,
         producer_id: known.producer.id,
         producer_epoch: known.producer.epoch,
         topics: topics.collect(),
@@ -96,12 +100,12 @@ fn describe(client: &Client, id: &str) -> Result<described::TransactionState, Re
 
 pub(super) fn list_transactions(
     client: &Client,
-    _: &Call,
+    _: &RequestHeader,
     request: wire::ListTransactionsRequestData,
 ) -> Result<wire::ListTransactionsResponseData, Disconnect> {
-    check_count([request.state_filters.len(), request.producer_id_filters.len()])?;
+    check_item_count([request.state_filters.len(), request.producer_id_filters.len()])?;
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
-    let compile = |text: &str| (text.len() <= ID_LEN_MAX).then(|| TopicPattern::new(text).ok()).flatten().ok_or(());
+    let compile = |text: &str| (text.len() <= MAX_ID_BYTES).then(|| TopicPattern::new(text).ok()).flatten().ok_or(());
     let Ok(pattern) = pattern.map(|pattern| compile(pattern.as_str())).transpose() else {
         let error_code = ErrorCode::InvalidRegularExpression.code();
         return Ok(wire::ListTransactionsResponseData { error_code, ..Default::default() });
@@ -109,20 +113,20 @@ pub(super) fn list_transactions(
     let states: HashSet<_> = request.state_filters.into_iter().collect();
     let producers: HashSet<_> = request.producer_id_filters.into_iter().collect();
     let now = client.engine().clock.now();
-    let wanted = client.engine().transactions.describe_all().filter(|(id, known)| {
-        client.may(Operation::Describe, Resource::TransactionalId(id))
+    let matching = client.engine().transactions.describe_all().filter(|(id, known)| {
+        client.is_authorized(Operation::Describe, Resource::TransactionalId(id))
             && (states.is_empty() || states.contains(&name_of(known.state)))
             && (producers.is_empty() || producers.contains(&known.producer.id))
-            && (request.duration_filter < 0 || request.duration_filter < now.saturating_sub(known.began))
+            && (request.duration_filter < 0 || request.duration_filter < now.saturating_sub(known.start_time))
             && pattern.as_ref().is_none_or(|pattern| pattern.matches(id))
     });
-    let wanted = wanted.map(|(id, known)| listed::TransactionState {
+    let matching = matching.map(|(id, known)| listed::TransactionState {
         transactional_id: text(id),
         producer_id: known.producer.id,
         transaction_state: name_of(known.state),
         ..Default::default()
     });
-    let (transaction_states, names) = (wanted.collect(), TransactionState::ALL.map(name_of));
+    let (transaction_states, names) = (matching.collect(), TransactionState::ALL.map(name_of));
     // `PrepareEpochFence` is a valid Kafka state, although no transaction here is ever in it.
     let unknown = states.into_iter().filter(|state| !names.contains(state) && state.as_str() != "PrepareEpochFence");
     Ok(wire::ListTransactionsResponseData {

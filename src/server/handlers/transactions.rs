@@ -6,20 +6,22 @@
 //! A request never waits for another request with the same `transactional.id`, or for a backup. It gets a retriable
 //! error instead.
 
-use super::commits::{check_commit_size, to_commit};
-use super::members::identity;
+use super::commits::{check_commit_size, validate_partition_commit};
+use super::members::member_identity;
 use super::metadata::find_topic;
 use super::millis;
 use super::offsets::partition_in_epoch;
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind};
-use crate::group::{Refusal, TransactionalCommit};
-use crate::log::Appended;
+use crate::group::{GroupError, TransactionalCommit};
+use crate::log::AppendInfo;
 use crate::record::{BatchHeader, ProducerEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
-use crate::server::protocol::{Api, Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, wire};
+use crate::server::protocol::{
+    Api, ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, wire,
+};
 use crate::sync::Arc;
 use crate::topic::{Partition, is_internal};
 use crate::types::{Durability, TopicPartition};
@@ -27,12 +29,12 @@ use crate::types::{Durability, TopicPartition};
 /// Handles `InitProducerId` with a `transactional.id`.
 pub(super) fn init(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     id: &KafkaString,
     request: &wire::InitProducerIdRequestData,
-) -> Result<ProducerEpoch, Refused> {
-    let (engine, id) = (client.engine(), allowed(client, id)?);
-    let known_as = match (request.producer_id, request.producer_epoch) {
+) -> Result<ProducerEpoch, ApiError> {
+    let (engine, id) = (client.engine(), authorize_transactional_id(client, id)?);
+    let current_producer = match (request.producer_id, request.producer_epoch) {
         (-1, -1) => None,
         (id @ 0.., epoch @ 0..) => Some(ProducerEpoch { id, epoch }),
         _ => return Err(ErrorCode::InvalidRequest.into()),
@@ -40,31 +42,31 @@ pub(super) fn init(
     let (timeout, now) = (millis(request.transaction_timeout_ms), Some(engine.clock.instant()));
     engine
         .transactions
-        .init(id, timeout, known_as, || engine.producer_ids.next(), now)
-        .map_err(|error| refused(call, error))
+        .init(id, timeout, current_producer, || engine.producer_ids.next(), now)
+        .map_err(|error| to_api_error(header, error))
 }
 
 /// Adds partitions to a transaction, either all of them or none.
 pub(super) fn add_partitions_to_txn(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::AddPartitionsToTxnRequestData,
 ) -> Result<wire::AddPartitionsToTxnResponseData, Disconnect> {
-    check_count(request.v3_and_below_topics.iter().map(|topic| topic.partitions.len()))?;
-    let id = allowed(client, &request.v3_and_below_transactional_id);
+    check_item_count(request.v3_and_below_topics.iter().map(|topic| topic.partitions.len()))?;
+    let id = authorize_transactional_id(client, &request.v3_and_below_transactional_id);
     let mut names = Vec::new();
-    let topics = request.v3_and_below_topics.iter().map(|asked| {
-        let topic = id.clone().and_then(|_| find_topic(client, Operation::Write, asked.name.as_str()));
+    let topics = request.v3_and_below_topics.iter().map(|requested| {
+        let topic = id.clone().and_then(|_| find_topic(client, Operation::Write, requested.name.as_str()));
         let topic = topic.and_then(|topic| {
             if is_internal(topic.name()) { Err(ErrorCode::InvalidTopicException.into()) } else { Ok(topic) }
         });
-        let results = asked.partitions.iter().map(|&partition_index| {
+        let results = requested.partitions.iter().map(|&partition_index| {
             let found = partition_in_epoch(&topic, partition_index, -1).map(|found| names.push(found.name().clone()));
-            let partition_error_code = Refused::of(found).error_code;
+            let partition_error_code = ApiError::from_result(found).error_code;
             wire::AddPartitionsToTxnPartitionResult { partition_index, partition_error_code, ..Default::default() }
         });
         wire::AddPartitionsToTxnTopicResult {
-            name: asked.name.clone(),
+            name: requested.name.clone(),
             results_by_partition: results.collect(),
             ..Default::default()
         }
@@ -75,11 +77,11 @@ pub(super) fn add_partitions_to_txn(
     let producer = ProducerEpoch { id: request.v3_and_below_producer_id, epoch: request.v3_and_below_producer_epoch };
     let added = match id {
         Ok(id) if failed.is_empty() => {
-            client.engine().transactions.add_durably(id, producer, &names).map_err(|error| refused(call, error))
+            client.engine().transactions.add_durably(id, producer, &names).map_err(|error| to_api_error(header, error))
         }
         _ => Err(ErrorCode::OperationNotAttempted.into()),
     };
-    let error_code = Refused::of(added).error_code;
+    let error_code = ApiError::from_result(added).error_code;
     for result in passed {
         result.partition_error_code = error_code;
     }
@@ -88,52 +90,59 @@ pub(super) fn add_partitions_to_txn(
 
 pub(super) fn add_offsets_to_txn(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::AddOffsetsToTxnRequestData,
 ) -> Result<wire::AddOffsetsToTxnResponseData, Disconnect> {
     let (engine, group) = (client.engine(), request.group_id.as_str());
     let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
-    let added = allowed(client, &request.transactional_id).and_then(|id| {
-        client.check(Operation::Read, Resource::Group(group))?;
-        let partition = engine.coordinator.offsets_partition(group).map_err(Refused::by_coordinator)?;
+    let added = authorize_transactional_id(client, &request.transactional_id).and_then(|id| {
+        client.authorize(Operation::Read, Resource::Group(group))?;
+        let partition = engine.coordinator.offsets_partition(group).map_err(ApiError::from_coordinator)?;
         engine
             .transactions
             .add_durably(id, producer, std::slice::from_ref(partition.name()))
-            .or_else(|error| unless_aborted(call, error))
+            .or_else(|error| ignore_if_aborted(header, error))
     });
-    Ok(wire::AddOffsetsToTxnResponseData { error_code: Refused::of(added).error_code, ..Default::default() })
+    Ok(wire::AddOffsetsToTxnResponseData { error_code: ApiError::from_result(added).error_code, ..Default::default() })
 }
 
 pub(super) fn txn_offset_commit(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::TxnOffsetCommitRequestData,
 ) -> Result<wire::TxnOffsetCommitResponseData, Disconnect> {
-    check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let allowed = allowed(client, &request.transactional_id)
-        .and_then(|_| client.check(Operation::Read, Resource::Group(request.group_id.as_str())));
+    check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    let allowed_result = authorize_transactional_id(client, &request.transactional_id)
+        .and_then(|_| client.authorize(Operation::Read, Resource::Group(request.group_id.as_str())));
     let mut offsets = Vec::new();
-    let topics = request.topics.iter().map(|asked| {
-        let topic = allowed.clone().and_then(|()| find_topic(client, Operation::Read, asked.name.as_str()));
-        let partitions = asked.partitions.iter().map(|asked| {
-            let offset = OffsetAndMetadata::new(asked.committed_offset).with_leader_epoch(asked.committed_leader_epoch);
-            let checked = to_commit(client, &topic, asked.partition_index, offset, &asked.committed_metadata);
-            let error_code = Refused::of(checked.map(|offset| offsets.push(offset))).error_code;
+    let topics = request.topics.iter().map(|requested| {
+        let topic = allowed_result.clone().and_then(|()| find_topic(client, Operation::Read, requested.name.as_str()));
+        let partitions = requested.partitions.iter().map(|requested| {
+            let offset =
+                OffsetAndMetadata::new(requested.committed_offset).with_leader_epoch(requested.committed_leader_epoch);
+            let checked = validate_partition_commit(
+                client,
+                &topic,
+                requested.partition_index,
+                offset,
+                &requested.committed_metadata,
+            );
+            let error_code = ApiError::from_result(checked.map(|offset| offsets.push(offset))).error_code;
             wire::TxnOffsetCommitResponsePartition {
-                partition_index: asked.partition_index,
+                partition_index: requested.partition_index,
                 error_code,
                 ..Default::default()
             }
         });
         wire::TxnOffsetCommitResponseTopic {
-            name: asked.name.clone(),
+            name: requested.name.clone(),
             partitions: partitions.collect(),
             ..Default::default()
         }
     });
     let mut topics: Vec<_> = topics.collect();
     if !offsets.is_empty() {
-        let error_code = Refused::of(commit(client.engine(), call, &request, &offsets)).error_code;
+        let error_code = ApiError::from_result(commit(client.engine(), header, &request, &offsets)).error_code;
         let passed =
             topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|partition| partition.error_code == 0);
         for partition in passed {
@@ -145,28 +154,28 @@ pub(super) fn txn_offset_commit(
 
 fn commit(
     engine: &Engine,
-    call: &Call,
+    header: &RequestHeader,
     request: &wire::TxnOffsetCommitRequestData,
     offsets: &[(TopicPartition, OffsetAndMetadata)],
-) -> Result<(), Refused> {
+) -> Result<(), ApiError> {
     let (id, group) = (request.transactional_id.as_str(), request.group_id.as_str());
     check_commit_size(group, offsets.len())?;
-    let member = Some(identity(&request.member_id, &request.group_instance_id, request.generation_id));
+    let member = Some(member_identity(&request.member_id, &request.group_instance_id, request.generation_id));
     let member = member.filter(|it| 0 <= it.generation || !it.member_id.is_empty());
     // Clients send offset -1 for a partition in which they have no position.
     let offsets: &Vec<_> = &offsets.iter().filter(|(_, at)| 0 <= at.offset()).cloned().collect();
-    let commit = TransactionalCommit { group, member, may_be_nameless: true, offsets };
+    let commit = TransactionalCommit { group, member, allows_missing_member: true, offsets };
     let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
-    let partition = engine.coordinator.offsets_partition(group).map_err(Refused::by_coordinator)?;
+    let partition = engine.coordinator.offsets_partition(group).map_err(ApiError::from_coordinator)?;
     let append = || Ok(engine.coordinator.commit_in_transaction(producer, &partition, &commit));
-    let committed = engine.transactions.within(id, producer, partition.name(), append);
-    match committed.or_else(|error| unless_aborted(call, error).map(|()| Ok(None)))? {
+    let committed = engine.transactions.append_in_transaction(id, producer, partition.name(), append);
+    match committed.or_else(|error| ignore_if_aborted(header, error).map(|()| Ok(None)))? {
         // Follows Kafka's `OffsetMetadataManager.validateTransactionalOffsetCommit`.
-        Err(Refusal::GroupIdNotFound | Refusal::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration.into()),
-        Err(refusal) => Err(refusal.into()),
+        Err(GroupError::GroupIdNotFound | GroupError::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration.into()),
+        Err(rejection) => Err(rejection.into()),
         Ok(None) => Ok(()),
         Ok(Some(end)) => {
-            partition.sync_to(end).map_err(Refused::by_coordinator)?;
+            partition.sync_to(end).map_err(ApiError::from_coordinator)?;
             engine.transactions.acknowledge(id, producer, &partition, end);
             Ok(())
         }
@@ -176,18 +185,18 @@ fn commit(
 /// Commits or aborts a transaction, and responds once the markers are durable.
 pub(super) fn end_txn(
     client: &Client,
-    call: &Call,
+    header: &RequestHeader,
     request: wire::EndTxnRequestData,
 ) -> Result<wire::EndTxnResponseData, Disconnect> {
     let (engine, producer) =
         (client.engine(), ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch });
-    let ended = allowed(client, &request.transactional_id).and_then(|id| {
+    let ended = authorize_transactional_id(client, &request.transactional_id).and_then(|id| {
         engine
             .transactions
             .end(id, producer, request.committed, Some(engine.clock.instant()))
-            .map_err(|error| refused(call, error))
+            .map_err(|error| to_api_error(header, error))
     });
-    Ok(wire::EndTxnResponseData { error_code: Refused::of(ended).error_code, ..Default::default() })
+    Ok(wire::EndTxnResponseData { error_code: ApiError::from_result(ended).error_code, ..Default::default() })
 }
 
 /// Appends a batch that was sent with a `transactional.id`. The transaction must be open and include the partition.
@@ -196,37 +205,43 @@ pub(super) fn append(
     id: &str,
     partition: &Arc<Partition>,
     batch: &mut [u8],
-) -> Result<Appended, Error> {
+) -> Result<AppendInfo, Error> {
     let Some(producer) = producer_of(batch) else { return partition.append(batch, Durability::Os, false) };
-    engine.transactions.within(id, producer, partition.name(), || partition.append(batch, Durability::Fsync, false))
+    engine
+        .transactions
+        .append_in_transaction(id, producer, partition.name(), || partition.append(batch, Durability::Fsync, false))
 }
 
 /// Returns the producer of a transactional batch, and `None` for other batches.
 pub(super) fn producer_of(batch: &[u8]) -> Option<ProducerEpoch> {
-    let header = BatchHeader::of_whole(batch).filter(|header| header.is_transactional())?;
+    let header = BatchHeader::from_prefix_unchecked(batch).filter(|header| header.is_transactional())?;
     Some(ProducerEpoch { id: header.producer_id().unwrap_or(-1), epoch: header.producer_epoch() })
 }
 
-fn allowed<'a>(client: &Client, id: &'a KafkaString) -> Result<&'a str, Refused> {
-    client.check(Operation::Write, Resource::TransactionalId(id.as_str())).map(|()| id.as_str())
+fn authorize_transactional_id<'a>(client: &Client, id: &'a KafkaString) -> Result<&'a str, ApiError> {
+    client.authorize(Operation::Write, Resource::TransactionalId(id.as_str())).map(|()| id.as_str())
 }
 
 /// Ignores the error for offsets sent to a transaction that the coordinator has aborted. The offsets are dropped, and
 /// the commit fails later. If these requests failed instead, librdkafka would not request a new epoch and would fail
 /// the same way in every transaction.
-fn unless_aborted(call: &Call, error: Error) -> Result<(), Refused> {
-    if matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) { Ok(()) } else { Err(refused(call, error)) }
+fn ignore_if_aborted(header: &RequestHeader, error: Error) -> Result<(), ApiError> {
+    if matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) {
+        Ok(())
+    } else {
+        Err(to_api_error(header, error))
+    }
 }
 
-fn refused(call: &Call, error: Error) -> Refused {
-    in_other_words(call, &error).unwrap_or_else(|| Refused::by_coordinator(error))
+fn to_api_error(header: &RequestHeader, error: Error) -> ApiError {
+    translate_error(header, &error).unwrap_or_else(|| ApiError::from_coordinator(error))
 }
 
 /// Maps a coordinator error to the code that clients expect for this API and version. Returns `None` if the error's own
 /// code applies.
-pub(super) fn in_other_words(call: &Call, error: &Error) -> Option<Refused> {
+pub(super) fn translate_error(header: &RequestHeader, error: &Error) -> Option<ApiError> {
     use Api::{AddPartitionsToTxn, EndTxn, InitProducerId, Produce, TxnOffsetCommit};
-    let code = match (error.kind(), (call.api, call.version)) {
+    let code = match (error.kind(), (header.api, header.version)) {
         (ErrorKind::ProducerFenced { .. }, (Produce | TxnOffsetCommit, _) | (InitProducerId, ..4) | (_, ..2)) => {
             ErrorCode::InvalidProducerEpoch
         }
@@ -236,5 +251,5 @@ pub(super) fn in_other_words(call: &Call, error: &Error) -> Option<Refused> {
         (ErrorKind::ConcurrentTransactions { .. }, (TxnOffsetCommit, _)) => ErrorCode::CoordinatorLoadInProgress,
         _ => return None,
     };
-    Some(Refused::new(code, error))
+    Some(ApiError::new(code, error))
 }

@@ -12,40 +12,45 @@ use crate::sys::handles_allowed;
 
 /// Counts connections per client IP address.
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(super) struct ConnectionLimiter {
     open: Mutex<HashMap<IpAddr, usize>>,
     /// The start of the current one-second window, and the connection attempts in it from each non-loopback address.
-    new: Mutex<(Option<Instant>, HashMap<IpAddr, usize>)>,
+    recent_attempts: Mutex<(Option<Instant>, HashMap<IpAddr, usize>)>,
 }
 
 /// Counts one connection against the limits until it is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
-    places: Arc<Places>,
+pub(super) struct ConnectionPermit {
+    limiter: Arc<ConnectionLimiter>,
     from: IpAddr,
 }
 
-impl Places {
+impl ConnectionLimiter {
     /// Returns a permit for a connection from this address, or `None` if a limit is reached.
-    pub(super) fn take(self: &Arc<Self>, from: IpAddr, config: &ServerConfig, now: Instant) -> Option<Place> {
-        let mut places = self.open.lock();
-        let taken: usize = places.values().sum();
-        let by_same = places.get(&from).copied().unwrap_or(0);
+    pub(super) fn try_acquire(
+        self: &Arc<Self>,
+        from: IpAddr,
+        config: &ServerConfig,
+        now: Instant,
+    ) -> Option<ConnectionPermit> {
+        let mut open = self.open.lock();
+        let taken: usize = open.values().sum();
+        let from_same_ip = open.get(&from).copied().unwrap_or(0);
         // A connection uses one file descriptor, and a second one during `sendfile`. Reserve the remaining third for
         // the log.
         if config.get_max_connections().min(handles_allowed() / 3) <= taken
-            || (!from.is_loopback() && config.get_max_connections_per_ip() <= by_same)
-            || (!from.is_loopback() && config.get_max_connection_creation_rate() < self.count_new(from, now))
+            || (!from.is_loopback() && config.get_max_connections_per_ip() <= from_same_ip)
+            || (!from.is_loopback() && config.get_max_connection_creation_rate() < self.count_attempt(from, now))
         {
             return None;
         }
-        places.insert(from, by_same + 1);
-        Some(Place { places: Arc::clone(self), from })
+        open.insert(from, from_same_ip + 1);
+        Some(ConnectionPermit { limiter: Arc::clone(self), from })
     }
 
     /// Counts a connection attempt, and returns the number of attempts from this address in the current second.
-    fn count_new(&self, from: IpAddr, now: Instant) -> usize {
-        let (since, counts) = &mut *self.new.lock();
+    fn count_attempt(&self, from: IpAddr, now: Instant) -> usize {
+        let (since, counts) = &mut *self.recent_attempts.lock();
         if since.is_none_or(|since| since + Duration::from_secs(1) <= now) {
             (*since, *counts) = (Some(now), HashMap::new());
         }
@@ -53,13 +58,13 @@ impl Places {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut places = self.places.open.lock();
-        if let Some(count) = places.get_mut(&self.from) {
+        let mut open = self.limiter.open.lock();
+        if let Some(count) = open.get_mut(&self.from) {
             *count -= 1;
             if *count == 0 {
-                places.remove(&self.from);
+                open.remove(&self.from);
             }
         }
     }
@@ -71,9 +76,9 @@ mod tests {
 
     #[test]
     fn total_and_per_ip_connection_limits_are_enforced() {
-        let places = Arc::<Places>::default();
+        let limiter = Arc::<ConnectionLimiter>::default();
         let config = ServerConfig::new().max_connections(4).max_connections_per_ip(2);
-        let take = |from: &str| places.take(from.parse().unwrap(), &config, Instant::now());
+        let take = |from: &str| limiter.try_acquire(from.parse().unwrap(), &config, Instant::now());
         let from_one = [take("192.0.2.1").unwrap(), take("192.0.2.1").unwrap()];
         assert!(take("192.0.2.1").is_none(), "max.connections.per.ip should be reached");
         let local = [take("127.0.0.1").unwrap(), take("127.0.0.1").unwrap()];
@@ -81,16 +86,16 @@ mod tests {
         drop(from_one);
         take("192.0.2.1").unwrap();
         drop(local);
-        assert!(places.open.lock().is_empty());
+        assert!(limiter.open.lock().is_empty());
     }
 
     #[test]
     fn connection_rate_limit_affects_only_the_offending_address() {
-        let (places, start) = (Arc::<Places>::default(), Instant::now());
+        let (limiter, start) = (Arc::<ConnectionLimiter>::default(), Instant::now());
         let config = ServerConfig::new().max_connection_creation_rate(2);
         let admitted = |from: &str, millis| {
             let now = start + Duration::from_millis(millis);
-            (0..5).filter_map(|_| places.take(from.parse().unwrap(), &config, now)).count()
+            (0..5).filter_map(|_| limiter.try_acquire(from.parse().unwrap(), &config, now)).count()
         };
         assert_eq!([admitted("192.0.2.1", 0), admitted("192.0.2.1", 999)], [2, 0]);
         assert_eq!([admitted("192.0.2.2", 999), admitted("127.0.0.1", 999)], [2, 5]);

@@ -10,46 +10,52 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::memory::{FREE, Memory, Portion};
+use super::memory::{MemoryReservation, RequestMemoryPool, UNMETERED_BYTES};
 use crate::server::protocol::{Api, Disconnect};
 
 /// Length in bytes of the size prefix of a request.
-const SIZE_LEN: usize = 4;
+const SIZE_PREFIX_BYTES: usize = 4;
 
 /// Maximum size of any request other than `Produce`. Decoding can expand it fiftyfold.
-const DECODED_MAX: usize = 4 << 20;
+const MAX_NON_PRODUCE_REQUEST_BYTES: usize = 4 << 20;
 
 /// While shared memory is exhausted, a request that holds some of it must receive this many bytes within this time.
-const PACE_MIN: (usize, Duration) = (16 << 10, Duration::from_secs(3));
+const MIN_TRANSFER_RATE: (usize, Duration) = (16 << 10, Duration::from_secs(3));
 
 thread_local! {
-    /// A buffer of [`FREE`] bytes, reused by the next connection that reads on this thread.
-    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    /// A buffer of [`UNMETERED_BYTES`] bytes, reused by the next connection that reads on this thread.
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
 /// The bytes that have been read from a connection but not consumed yet.
 #[derive(Debug)]
-pub(super) struct Frames<'m> {
+pub(super) struct FrameReader<'m> {
     bytes: Vec<u8>,
     /// The index in `bytes` at which the first request starts.
     start: usize,
-    memory: &'m Memory,
-    portion: Portion<'m>,
+    memory: &'m RequestMemoryPool,
+    reservation: MemoryReservation<'m>,
     /// The length that a large request must reach next, and the deadline for that.
-    due: Option<(usize, Instant)>,
+    progress_deadline: Option<(usize, Instant)>,
 }
 
-impl<'m> Frames<'m> {
-    pub(super) fn new(memory: &'m Memory) -> Self {
-        Frames { bytes: Vec::new(), start: 0, memory, portion: Portion::default(), due: None }
+impl<'m> FrameReader<'m> {
+    pub(super) fn new(memory: &'m RequestMemoryPool) -> Self {
+        FrameReader {
+            bytes: Vec::new(),
+            start: 0,
+            memory,
+            reservation: MemoryReservation::default(),
+            progress_deadline: None,
+        }
     }
 
     /// Returns the first request without its size prefix, or `None` if it is incomplete.
     pub(super) fn first(&mut self, size_max: usize) -> Result<Option<&mut [u8]>, Disconnect> {
         let Some(size) = self.size() else { return Ok(None) };
-        let rest = &mut self.bytes[self.start + SIZE_LEN..];
+        let rest = &mut self.bytes[self.start + SIZE_PREFIX_BYTES..];
         let is_decoded = rest.first_chunk().is_some_and(|key| i16::from_be_bytes(*key) != Api::Produce as i16);
-        let size_max = if is_decoded { size_max.min(DECODED_MAX) } else { size_max };
+        let size_max = if is_decoded { size_max.min(MAX_NON_PRODUCE_REQUEST_BYTES) } else { size_max };
         if size <= size_max {
             return Ok(rest.get_mut(..size));
         }
@@ -59,17 +65,17 @@ impl<'m> Frames<'m> {
         }))
     }
 
-    /// Consumes the [first](Frames::first) request. Returns its memory reservation, which then covers the decoded
+    /// Consumes the [first](FrameReader::first) request. Returns its memory reservation, which then covers the decoded
     /// request.
-    pub(super) fn pop(&mut self) -> Portion<'m> {
-        self.start += SIZE_LEN + self.size().unwrap_or(0);
-        self.give_back();
-        std::mem::take(&mut self.portion) // a large request never shares its buffer
+    pub(super) fn pop(&mut self) -> MemoryReservation<'m> {
+        self.start += SIZE_PREFIX_BYTES + self.size().unwrap_or(0);
+        self.release_if_empty();
+        std::mem::take(&mut self.reservation) // a large request never shares its buffer
     }
 
     /// Returns whether the first request has been received only in part.
-    pub(super) fn is_within_request(&self) -> bool {
-        0 < self.len() && self.size().is_none_or(|size| self.len() < SIZE_LEN + size)
+    pub(super) fn has_partial_request(&self) -> bool {
+        0 < self.len() && self.size().is_none_or(|size| self.len() < SIZE_PREFIX_BYTES + size)
     }
 
     /// Returns whether the buffer must grow before more can be read. Growing may wait for other connections to release
@@ -78,37 +84,37 @@ impl<'m> Frames<'m> {
         0 < self.len() && self.len() == self.bytes.capacity()
     }
 
-    /// Reads the available bytes, or grows a [full](Frames::is_full) buffer. Returns `false` if the client has closed
+    /// Reads the available bytes, or grows a [full](FrameReader::is_full) buffer. Returns `false` if the client has closed
     /// the connection.
     ///
-    /// [`first`](Frames::first) must have accepted the request's size before. This method is cancel safe.
+    /// [`first`](FrameReader::first) must have accepted the request's size before. This method is cancel safe.
     pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<bool, Disconnect> {
         self.bytes.drain(..std::mem::take(&mut self.start));
         if let Some(size) = self.size().filter(|_| self.is_full()) {
-            let capacity = (SIZE_LEN + size).min(8 * self.bytes.len());
-            self.memory.cover(&mut self.portion, capacity).await;
+            let capacity = (SIZE_PREFIX_BYTES + size).min(8 * self.bytes.len());
+            self.memory.reserve(&mut self.reservation, capacity).await;
             self.bytes.reserve_exact(capacity.saturating_sub(self.bytes.len()));
-            self.due = None;
+            self.progress_deadline = None;
             return Ok(true);
         }
-        if self.bytes.capacity() <= FREE {
+        if self.bytes.capacity() <= UNMETERED_BYTES {
             return Ok(self.fill(stream).await);
         }
         loop {
-            let (len, time) = PACE_MIN;
-            let due = self
-                .due
-                .filter(|(due, _)| self.len() < *due)
+            let (len, time) = MIN_TRANSFER_RATE;
+            let progress_deadline = self
+                .progress_deadline
+                .filter(|(progress_deadline, _)| self.len() < *progress_deadline)
                 .unwrap_or_else(|| (self.len() + len, Instant::now() + time));
-            self.due = Some(due);
-            match timeout_at(due.1, self.fill(stream)).await {
+            self.progress_deadline = Some(progress_deadline);
+            match timeout_at(progress_deadline.1, self.fill(stream)).await {
                 Ok(is_open) => return Ok(is_open),
-                Err(_) if self.memory.is_short() => {
+                Err(_) if self.memory.is_exhausted() => {
                     return Err(Disconnect::because(
                         "a large request has stalled while other connections need its memory",
                     ));
                 }
-                Err(_) => self.due = None,
+                Err(_) => self.progress_deadline = None,
             }
         }
     }
@@ -116,24 +122,24 @@ impl<'m> Frames<'m> {
     async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> bool {
         poll_fn(|context| {
             if self.bytes.capacity() == 0 {
-                self.bytes = SPARE.take();
-                self.bytes.reserve_exact(FREE);
+                self.bytes = SPARE_BUFFER.take();
+                self.bytes.reserve_exact(UNMETERED_BYTES);
             }
             let read = pin!(stream.read_buf(&mut self.bytes)).poll(context);
-            self.give_back();
+            self.release_if_empty();
             read.map(|read| read.is_ok_and(|len| 0 < len))
         })
         .await
     }
 
     /// Releases the buffer if it is empty.
-    fn give_back(&mut self) {
+    fn release_if_empty(&mut self) {
         if self.len() == 0 {
             let mut bytes = std::mem::take(&mut self.bytes);
             self.start = 0;
-            if bytes.capacity() == FREE {
+            if bytes.capacity() == UNMETERED_BYTES {
                 bytes.clear();
-                SPARE.set(bytes);
+                SPARE_BUFFER.set(bytes);
             }
         }
     }

@@ -7,19 +7,19 @@ use tokio::net::{TcpListener, TcpSocket};
 
 use crate::config::{ClientAuth, ServerConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::server::client::Address;
+use crate::server::client::HostAndPort;
 
 /// The `listen` backlog: the number of connections that the OS queues until they are accepted.
 const BACKLOG: u32 = 4096;
 
 /// Kafka's security protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Security {
+pub(super) struct SecurityProtocol {
     pub(super) has_tls: bool,
     pub(super) has_sasl: bool,
 }
 
-impl fmt::Display for Security {
+impl fmt::Display for SecurityProtocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", if self.has_sasl { "SASL_" } else { "" }, if self.has_tls { "SSL" } else { "PLAINTEXT" })
     }
@@ -30,8 +30,8 @@ impl fmt::Display for Security {
 pub(in crate::server) struct Listener {
     socket: TcpSocket,
     local: SocketAddr,
-    advertised: Address,
-    security: Security,
+    advertised: HostAndPort,
+    security: SecurityProtocol,
 }
 
 impl Listener {
@@ -40,17 +40,17 @@ impl Listener {
         let listeners = parse("listeners", config.get_listeners())?;
         let mut advertised = vec![None; listeners.len()];
         if let Some(text) = config.get_advertised_listeners() {
-            let refused = |expected| invalid("advertised.listeners", text, expected);
+            let to_error = |expected| invalid("advertised.listeners", text, expected);
             for (index, (name, address)) in parse("advertised.listeners", text)?.into_iter().enumerate() {
                 if address.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
-                    return Err(refused("a host that clients can connect to"));
+                    return Err(to_error("a host that clients can connect to"));
                 }
                 let named = listeners.iter().position(|(own, _)| own.is_some() && *own == name);
                 let in_order = listeners.get(index).filter(|(own, _)| own.is_none() || name.is_none()).map(|_| index);
-                let place = named
+                let listener_index = named
                     .or(in_order)
-                    .ok_or_else(|| refused("only addresses that correspond to an entry of listeners"))?;
-                advertised[place] = Some(address);
+                    .ok_or_else(|| to_error("only addresses that correspond to an entry of listeners"))?;
+                advertised[listener_index] = Some(address);
             }
         }
         let open = |((name, address), advertised): ((Option<String>, _), _)| {
@@ -59,7 +59,7 @@ impl Listener {
         let all: Vec<Listener> = listeners.into_iter().zip(advertised).map(open).collect::<Result<_>>()?;
         let has_tls = all.iter().any(|listener| listener.security.has_tls);
         let has_sasl = all.iter().any(|listener| listener.security.has_sasl);
-        if (Security { has_tls, has_sasl }) != security(None, config)? {
+        if (SecurityProtocol { has_tls, has_sasl }) != security(None, config)? {
             let expected = "a listener with TLS if a certificate is set, and one with SASL if credentials are set; \
                  otherwise they have no effect";
             return Err(invalid("listeners", config.get_listeners(), expected));
@@ -67,24 +67,29 @@ impl Listener {
         Ok(all)
     }
 
-    fn open(address: Address, advertised: Option<Address>, security: Security, config: &ServerConfig) -> Result<Self> {
-        let refused = |error| cannot_listen(&address.to_string(), error);
-        let found = (address.host.as_str(), address.port).to_socket_addrs().map_err(refused)?;
-        let wanted = found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| refused(io::ErrorKind::NotFound.into()))?;
-        let is_guarded =
+    fn open(
+        address: HostAndPort,
+        advertised: Option<HostAndPort>,
+        security: SecurityProtocol,
+        config: &ServerConfig,
+    ) -> Result<Self> {
+        let to_error = |error| cannot_listen(&address.to_string(), error);
+        let found = (address.host.as_str(), address.port).to_socket_addrs().map_err(to_error)?;
+        let resolved = found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| to_error(io::ErrorKind::NotFound.into()))?;
+        let is_secured =
             security.has_tls && (security.has_sasl || config.get_ssl_client_auth() == ClientAuth::Required);
-        if !wanted.ip().is_loopback() && !is_guarded && !config.get_open_to_everyone() {
+        if !resolved.ip().is_loopback() && !is_secured && !config.get_open_to_everyone() {
             let expected = "a loopback address such as 127.0.0.1; to accept other machines, set up TLS and authentication, or \
              set open.to.everyone=true";
             return Err(invalid("listeners", config.get_listeners(), expected));
         }
-        if advertised.is_none() && wanted.ip().is_unspecified() {
+        if advertised.is_none() && resolved.ip().is_unspecified() {
             let expected = "the host name by which clients reach this machine, because the server listens on all addresses; \
              use NAME://HOST:PORT if there are several listeners";
             return Err(invalid("advertised.listeners", "unset", expected));
         }
-        let socket = bind(wanted).map_err(refused)?;
-        let local = socket.local_addr().map_err(refused)?;
+        let socket = bind(resolved).map_err(to_error)?;
+        let local = socket.local_addr().map_err(to_error)?;
         let mut advertised = advertised.unwrap_or(address);
         if advertised.port == 0 {
             advertised.port = local.port();
@@ -101,7 +106,7 @@ impl Listener {
     }
 
     /// Starts listening. Must be called within the server's Tokio runtime.
-    pub(super) fn listen(self) -> Result<(TcpListener, Address, Security)> {
+    pub(super) fn listen(self) -> Result<(TcpListener, HostAndPort, SecurityProtocol)> {
         let socket = self.socket.listen(BACKLOG).map_err(|error| cannot_listen(&self.local.to_string(), error))?;
         Ok((socket, self.advertised, self.security))
     }
@@ -116,10 +121,12 @@ fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 /// Returns the security protocol of a listener. An unnamed listener uses TLS and SASL if they are configured.
-fn security(name: Option<&str>, config: &ServerConfig) -> Result<Security> {
-    let set_up =
-        Security { has_tls: config.get_ssl_identity().is_some(), has_sasl: config.get_credentials_file().is_some() };
-    let Some(name) = name else { return Ok(set_up) };
+fn security(name: Option<&str>, config: &ServerConfig) -> Result<SecurityProtocol> {
+    let configured = SecurityProtocol {
+        has_tls: config.get_ssl_identity().is_some(),
+        has_sasl: config.get_credentials_file().is_some(),
+    };
+    let Some(name) = name else { return Ok(configured) };
     let map = config.get_listener_security_protocol_map().to_ascii_uppercase();
     let mapped = map.split(',').filter_map(|entry| entry.split_once(':')).find(|(key, _)| key.trim() == name);
     let (has_tls, has_sasl) = match mapped.map_or(name, |(_, protocol)| protocol.trim()) {
@@ -133,31 +140,31 @@ fn security(name: Option<&str>, config: &ServerConfig) -> Result<Security> {
             return Err(invalid("listeners", config.get_listeners(), expected));
         }
     };
-    if has_tls && !set_up.has_tls {
+    if has_tls && !configured.has_tls {
         return Err(invalid(
             "ssl.certificate.location",
             "unset",
             "the server's certificate file, because a listener uses TLS",
         ));
     }
-    if has_sasl && !set_up.has_sasl {
+    if has_sasl && !configured.has_sasl {
         return Err(invalid(
             "credentials.file",
             "unset",
             "the path of a credentials file, because a listener uses SASL",
         ));
     }
-    Ok(Security { has_tls, has_sasl })
+    Ok(SecurityProtocol { has_tls, has_sasl })
 }
 
 /// Parses listeners in Kafka's syntax, such as `PLAINTEXT://host:9092,[::1]:9093`. An empty host means all interfaces.
-fn parse(key: &str, text: &str) -> Result<Vec<(Option<String>, Address)>> {
+fn parse(key: &str, text: &str) -> Result<Vec<(Option<String>, HostAndPort)>> {
     let one = |part: &str| {
         let (name, address) = part.split_once("://").map_or((None, part), |(name, address)| (Some(name), address));
         let (host, port) = address.rsplit_once(':')?;
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let host = if host.is_empty() { "0.0.0.0" } else { host };
-        Some((name.map(str::to_ascii_uppercase), Address { host: host.to_owned(), port: port.parse().ok()? }))
+        Some((name.map(str::to_ascii_uppercase), HostAndPort { host: host.to_owned(), port: port.parse().ok()? }))
     };
     // Skip the `CONTROLLER` listener that Kafka's configuration files define for traffic between nodes.
     let all: Option<Vec<_>> =

@@ -9,4 +9,4 @@ mod network;
 mod socket;
 
 pub(super) use listener::Listener;
-pub(super) use network::Network;
+pub(super) use network::ConnectionAcceptor;

@@ -9,32 +9,32 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::Connection;
-use super::connection_limits::{Place, Places};
-use super::listener::{Listener, Security};
-use super::memory::Memory;
+use super::connection_limits::{ConnectionLimiter, ConnectionPermit};
+use super::listener::{Listener, SecurityProtocol};
+use super::memory::RequestMemoryPool;
 use crate::error::Error;
-use crate::server::access::{ANONYMOUS, Chain, explain, principal_of};
-use crate::server::client::{Address, Client, Node};
-use crate::server::handlers::Login;
-use crate::server::log_rate_limiter::Seldom;
+use crate::server::access::{ANONYMOUS, ClientCertChain, describe_tls_error, principal_of};
+use crate::server::client::{Client, HostAndPort, ServerContext};
+use crate::server::handlers::Authenticator;
+use crate::server::log_rate_limiter::LogRateLimiter;
 use crate::server::protocol::Disconnect;
 use crate::sync::Arc;
 
 /// Delay before accepting again after `accept` has failed.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(500);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The state shared by the connections of all listeners.
-pub(in crate::server) struct Network {
-    node: Arc<Node>,
-    places: Arc<Places>,
-    memory: Memory,
-    ending: watch::Receiver<bool>,
+pub(in crate::server) struct ConnectionAcceptor {
+    node: Arc<ServerContext>,
+    limiter: Arc<ConnectionLimiter>,
+    memory: RequestMemoryPool,
+    shutdown: watch::Receiver<bool>,
 }
 
-impl Network {
-    pub(in crate::server) fn new(node: &Arc<Node>, ending: watch::Receiver<bool>) -> Arc<Self> {
-        let memory = Memory::new(node.config.get_queued_max_request_bytes());
-        Arc::new(Network { node: Arc::clone(node), places: Arc::default(), memory, ending })
+impl ConnectionAcceptor {
+    pub(in crate::server) fn new(node: &Arc<ServerContext>, shutdown: watch::Receiver<bool>) -> Arc<Self> {
+        let memory = RequestMemoryPool::new(node.config.get_queued_max_request_bytes());
+        Arc::new(ConnectionAcceptor { node: Arc::clone(node), limiter: Arc::default(), memory, shutdown })
     }
 
     /// Starts listening and returns the listener's accept loop. The future completes once the server has shut down and
@@ -46,48 +46,59 @@ impl Network {
         Ok(self.accept_all(socket, Arc::new(advertised), security))
     }
 
-    async fn accept_all(self: Arc<Self>, socket: TcpListener, advertised: Arc<Address>, security: Security) {
-        let (mut tasks, mut ending, config) = (JoinSet::new(), self.ending.clone(), &self.node.config);
+    async fn accept_all(
+        self: Arc<Self>,
+        socket: TcpListener,
+        advertised: Arc<HostAndPort>,
+        security: SecurityProtocol,
+    ) {
+        let (mut tasks, mut shutdown, config) = (JoinSet::new(), self.shutdown.clone(), &self.node.config);
         loop {
             let accepted = tokio::select! {
-                _ = ending.changed() => break,
+                _ = shutdown.changed() => break,
                 Some(_) = tasks.join_next() => continue,
                 accepted = socket.accept() => accepted,
             };
             let Ok((stream, peer)) =
                 accepted.inspect_err(|error| tracing::warn!("cannot accept a connection: {error}"))
             else {
-                sleep(ACCEPT_AGAIN).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             let from = peer.ip().to_canonical();
-            let Some(place) = self.places.take(from, config, Instant::now()) else {
-                static REFUSALS: Seldom = Seldom::new();
-                if REFUSALS.is_due() {
+            let Some(permit) = self.limiter.try_acquire(from, config, Instant::now()) else {
+                static REJECTION_LOG: LogRateLimiter = LogRateLimiter::new();
+                if REJECTION_LOG.should_log() {
                     tracing::warn!(%peer, "connection rejected: reached max.connections, max.connections.per.ip, \
                      max.connection.creation.rate or a third of `ulimit -n`");
                 }
                 continue;
             };
             let client = Arc::new(Client::new(Arc::clone(&self.node), Arc::clone(&advertised), peer));
-            tasks.spawn(Arc::clone(&self).serve(stream, client, security, place));
+            tasks.spawn(Arc::clone(&self).serve(stream, client, security, permit));
         }
         drop(socket);
         while tasks.join_next().await.is_some() {}
     }
 
-    async fn serve(self: Arc<Self>, stream: TcpStream, client: Arc<Client>, security: Security, _place: Place) {
+    async fn serve(
+        self: Arc<Self>,
+        stream: TcpStream,
+        client: Arc<Client>,
+        security: SecurityProtocol,
+        _permit: ConnectionPermit,
+    ) {
         let _ = stream.set_nodelay(true); // only an optimization
         let (peer, deadline) = (client.peer, Instant::now() + self.node.config.get_authentication_timeout());
         let served = if security.has_tls {
             Box::pin(self.serve_encrypted(stream, client, security, deadline)).await
         } else {
             let login = login(&client, ANONYMOUS, security, deadline);
-            Connection::new(stream, client, login, &self.memory).serve(self.ending.clone()).await
+            Connection::new(stream, client, login, &self.memory).serve(self.shutdown.clone()).await
         };
         if let Err(Disconnect::Because(reason)) = served {
-            static CLOSINGS: Seldom = Seldom::new();
-            if CLOSINGS.is_due() {
+            static CLOSE_LOG: LogRateLimiter = LogRateLimiter::new();
+            if CLOSE_LOG.should_log() {
                 tracing::info!(%peer, "connection closed: {reason}");
             } else {
                 tracing::debug!(%peer, "connection closed: {reason}");
@@ -99,34 +110,38 @@ impl Network {
         &self,
         stream: TcpStream,
         client: Arc<Client>,
-        security: Security,
+        security: SecurityProtocol,
         deadline: Instant,
     ) -> Result<(), Disconnect> {
         let failed =
             |reason: &dyn std::fmt::Display| Disconnect::because(format_args!("the TLS handshake failed: {reason}"));
         let tls = self.node.access.tls().ok_or_else(|| failed(&"no server certificate is configured"))?;
-        let mut ending = self.ending.clone();
+        let mut shutdown = self.shutdown.clone();
         let accepted = tokio::select! {
             accepted = timeout_at(deadline, tls.acceptor().accept(stream)) => accepted.map_err(|error| failed(&error))?,
-            _ = ending.wait_for(|ending| *ending) => return Ok(()),
+            _ = shutdown.wait_for(|shutdown| *shutdown) => return Ok(()),
         };
         let stream = accepted.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(cause) => failed(&explain(cause)),
-            None => Disconnect::Gone,
+            Some(cause) => failed(&describe_tls_error(cause)),
+            None => Disconnect::ClientClosed,
         })?;
         let principal =
             principal_of(stream.get_ref().1).ok_or_else(|| failed(&"the certificate has no common name"))?;
-        let login = login(&client, &principal, security, deadline).with_chain(Chain::of(stream.get_ref().1, tls));
-        Connection::new(stream, client, login, &self.memory).serve(self.ending.clone()).await
+        let login =
+            login(&client, &principal, security, deadline).with_chain(ClientCertChain::of(stream.get_ref().1, tls));
+        Connection::new(stream, client, login, &self.memory).serve(self.shutdown.clone()).await
     }
 }
 
 /// Returns the authenticator for a new connection. Without SASL, the client is authenticated as `principal`, which
 /// comes from the transport.
-fn login(client: &Client, principal: &str, security: Security, deadline: Instant) -> Login {
+fn login(client: &Client, principal: &str, security: SecurityProtocol, deadline: Instant) -> Authenticator {
     if security.has_sasl {
-        return Login::by(deadline, security.has_tls || client.node.config.get_sasl_plain_without_tls());
+        return Authenticator::with_deadline(
+            deadline,
+            security.has_tls || client.node.config.get_sasl_plain_without_tls(),
+        );
     }
-    client.identify(principal);
-    Login::not_needed()
+    client.set_principal(principal);
+    Authenticator::not_needed()
 }

@@ -4,18 +4,18 @@ use std::{fmt, io};
 
 use super::messages::{ErrorCode, KafkaString, text};
 use crate::error::{Error, ErrorKind};
-use crate::group::Refusal;
+use crate::group::GroupError;
 use crate::primitive::{Malformed, TooLong};
-use crate::server::log_rate_limiter::Seldom;
+use crate::server::log_rate_limiter::LogRateLimiter;
 
 /// Maximum number of characters in an error message, which may echo client input.
-const MESSAGE_MAX: usize = 1000;
+const MAX_MESSAGE_CHARS: usize = 1000;
 
 /// The reason for closing a connection. Kafka's protocol has no error response for a request that cannot be parsed.
 #[derive(Debug)]
 pub(in crate::server) enum Disconnect {
     /// The client disconnected, which is not logged.
-    Gone,
+    ClientClosed,
     Because(String),
 }
 
@@ -40,7 +40,7 @@ impl From<TooLong> for Disconnect {
 impl From<io::Error> for Disconnect {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Disconnect::Gone,
+            io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Disconnect::ClientClosed,
             _ => Disconnect::because(error),
         }
     }
@@ -48,86 +48,86 @@ impl From<io::Error> for Disconnect {
 
 /// The error code and message of a response. The default value means success.
 #[derive(Clone, Debug, Default)]
-pub(in crate::server) struct Refused {
+pub(in crate::server) struct ApiError {
     pub(in crate::server) error_code: i16,
     pub(in crate::server) error_message: Option<KafkaString>,
 }
 
-impl Refused {
+impl ApiError {
     pub(in crate::server) fn new(code: ErrorCode, message: impl fmt::Display) -> Self {
-        Refused::with_number(code.code(), message)
+        ApiError::with_code(code.code(), message)
     }
 
-    fn with_number(error_code: i16, message: impl fmt::Display) -> Self {
-        let message: String = message.to_string().chars().take(MESSAGE_MAX).collect();
-        Refused { error_code, error_message: Some(text(message)) }
+    fn with_code(error_code: i16, message: impl fmt::Display) -> Self {
+        let message: String = message.to_string().chars().take(MAX_MESSAGE_CHARS).collect();
+        ApiError { error_code, error_message: Some(text(message)) }
     }
 
     /// Returns the error of `outcome`, or the success value if it is `Ok`.
-    pub(in crate::server) fn of<T>(outcome: Result<T, impl Into<Refused>>) -> Self {
+    pub(in crate::server) fn from_result<T>(outcome: Result<T, impl Into<ApiError>>) -> Self {
         outcome.err().map(Into::into).unwrap_or_default()
     }
 
     /// Converts an error of a coordinator. Group members do not handle storage errors, so those become
     /// `COORDINATOR_NOT_AVAILABLE`, which clients retry.
-    pub(in crate::server) fn by_coordinator(error: Error) -> Self {
-        let refused = Refused::from(error);
-        match ErrorCode::from(refused.error_code) {
+    pub(in crate::server) fn from_coordinator(error: Error) -> Self {
+        let api_error = ApiError::from(error);
+        match ErrorCode::from(api_error.error_code) {
             ErrorCode::KafkaStorageError | ErrorCode::NotLeaderOrFollower => {
-                Refused { error_code: ErrorCode::CoordinatorNotAvailable.code(), ..refused }
+                ApiError { error_code: ErrorCode::CoordinatorNotAvailable.code(), ..api_error }
             }
-            _ => refused,
+            _ => api_error,
         }
     }
 }
 
-impl From<ErrorCode> for Refused {
+impl From<ErrorCode> for ApiError {
     fn from(code: ErrorCode) -> Self {
-        Refused { error_code: code.code(), error_message: None }
+        ApiError { error_code: code.code(), error_message: None }
     }
 }
 
-impl From<Error> for Refused {
+impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
         match error.kind() {
             // This code makes the client refresh its metadata and retry.
-            ErrorKind::Closed => Refused::new(ErrorCode::NotLeaderOrFollower, error),
+            ErrorKind::Closed => ApiError::new(ErrorCode::NotLeaderOrFollower, error),
             // Log the file path for the operator, but do not send it to the client.
             kind if error.file().is_some() => {
-                static FAILURES: Seldom = Seldom::new();
-                if FAILURES.is_due() {
+                static FAILURE_LOG: LogRateLimiter = LogRateLimiter::new();
+                if FAILURE_LOG.should_log() {
                     tracing::warn!("a client's request failed: {error}");
                 }
-                Refused::with_number(error.kafka_code(), kind)
+                ApiError::with_code(error.kafka_code(), kind)
             }
-            _ => Refused::with_number(error.kafka_code(), error),
+            _ => ApiError::with_code(error.kafka_code(), error),
         }
     }
 }
 
-impl From<Refusal> for Refused {
-    fn from(refusal: Refusal) -> Self {
-        let code = match refusal {
-            Refusal::UnknownMemberId => ErrorCode::UnknownMemberId,
-            Refusal::IllegalGeneration => ErrorCode::IllegalGeneration,
-            Refusal::RebalanceInProgress => ErrorCode::RebalanceInProgress,
-            Refusal::MemberIdRequired { .. } => ErrorCode::MemberIdRequired,
-            Refusal::FencedInstanceId => ErrorCode::FencedInstanceId,
-            Refusal::UnreleasedInstanceId => ErrorCode::UnreleasedInstanceId,
-            Refusal::InconsistentGroupProtocol => ErrorCode::InconsistentGroupProtocol,
-            Refusal::InvalidSessionTimeout => ErrorCode::InvalidSessionTimeout,
-            Refusal::GroupMaxSizeReached { .. } | Refusal::SubscriptionsTooLarge { .. } => {
+impl From<GroupError> for ApiError {
+    fn from(rejection: GroupError) -> Self {
+        let code = match rejection {
+            GroupError::UnknownMemberId => ErrorCode::UnknownMemberId,
+            GroupError::IllegalGeneration => ErrorCode::IllegalGeneration,
+            GroupError::RebalanceInProgress => ErrorCode::RebalanceInProgress,
+            GroupError::MemberIdRequired { .. } => ErrorCode::MemberIdRequired,
+            GroupError::FencedInstanceId => ErrorCode::FencedInstanceId,
+            GroupError::UnreleasedInstanceId => ErrorCode::UnreleasedInstanceId,
+            GroupError::InconsistentGroupProtocol => ErrorCode::InconsistentGroupProtocol,
+            GroupError::InvalidSessionTimeout => ErrorCode::InvalidSessionTimeout,
+            GroupError::GroupMaxSizeReached { .. } | GroupError::SubscriptionsTooLarge { .. } => {
                 ErrorCode::GroupMaxSizeReached
             }
-            Refusal::CoordinatorNotAvailable => ErrorCode::CoordinatorNotAvailable,
-            Refusal::GroupIdNotFound => ErrorCode::GroupIdNotFound,
-            Refusal::StaleMemberEpoch => ErrorCode::StaleMemberEpoch,
-            Refusal::FencedMemberEpoch => ErrorCode::FencedMemberEpoch,
-            Refusal::UnsupportedAssignor => ErrorCode::UnsupportedAssignor,
-            Refusal::InvalidRequest { .. } => ErrorCode::InvalidRequest,
-            Refusal::InvalidRegularExpression { .. } => ErrorCode::InvalidRegularExpression,
-            Refusal::Unwritten(error) => return Refused::by_coordinator(error),
+            GroupError::CoordinatorNotAvailable => ErrorCode::CoordinatorNotAvailable,
+            GroupError::GroupIdNotFound => ErrorCode::GroupIdNotFound,
+            GroupError::StaleMemberEpoch => ErrorCode::StaleMemberEpoch,
+            GroupError::FencedMemberEpoch => ErrorCode::FencedMemberEpoch,
+            GroupError::UnsupportedAssignor => ErrorCode::UnsupportedAssignor,
+            GroupError::InvalidRequest { .. } => ErrorCode::InvalidRequest,
+            GroupError::InvalidRegularExpression { .. } => ErrorCode::InvalidRegularExpression,
+            GroupError::Unwritten(error) => return ApiError::from_coordinator(error),
         };
-        Refused::new(code, refusal)
+        ApiError::new(code, rejection)
     }
 }

@@ -123,7 +123,7 @@ impl Api {
     /// Returns the versions advertised in `ApiVersions`. librdkafka requires version 0 of `Produce` to be listed before
     /// it compresses (KAFKA-18659), and version 0 of `SaslHandshake` before it authenticates. It then uses later
     /// versions.
-    pub(in crate::server) fn offered(self) -> RangeInclusive<i16> {
+    pub(in crate::server) fn advertised_versions(self) -> RangeInclusive<i16> {
         match self {
             Api::Produce | Api::SaslHandshake => 0..=*self.versions().end(),
             _ => self.versions(),

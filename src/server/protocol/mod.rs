@@ -7,25 +7,29 @@ mod produce_request;
 mod request_header;
 mod response;
 
-pub(super) use codes::{Disconnect, Refused};
+pub(super) use codes::{ApiError, Disconnect};
 pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, text, wire};
 pub(super) use produce_request::ProduceRequest;
-pub(super) use request_header::{Call, THINGS_MAX, check_count, distinct};
-pub(super) use response::{Answer, Writing};
+pub(super) use request_header::{MAX_REQUEST_ITEMS, RequestHeader, check_item_count, distinct};
+pub(super) use response::{Response, ResponseBuilder};
 
 /// Decodes a request, for the fuzzer. For `Produce`, it asserts that the server's own decoder agrees with the protocol
 /// crate.
 #[cfg(feature = "_fuzzing")]
 pub(crate) fn decode_request(frame: &[u8]) {
-    let Ok((call, at)) = Call::read(frame) else { return };
-    let body = bytes::Bytes::copy_from_slice(&frame[at..]);
-    if call.api != Api::Produce {
-        return drop(call.api.decode(body, call.version));
+    let Ok((header, body_start)) = RequestHeader::read(frame) else { return };
+    let body = bytes::Bytes::copy_from_slice(&frame[body_start..]);
+    if header.api != Api::Produce {
+        return drop(header.api.decode(body, header.version));
     }
-    let Ok(own) = ProduceRequest::read(&call, &body) else { return };
+    let Ok(own) = ProduceRequest::read(&header, &body) else { return };
     let twin: wire::ProduceRequestData =
-        call.decode(body.clone()).expect("the protocol crate should decode every request that the server decodes");
-    let batches = own.topics.iter().flat_map(|topic| &topic.batches).map(|(number, at)| (*number, &body[at.clone()]));
+        header.decode(body.clone()).expect("the protocol crate should decode every request that the server decodes");
+    let batches = own
+        .topics
+        .iter()
+        .flat_map(|topic| &topic.batches)
+        .map(|(number, body_start)| (*number, &body[body_start.clone()]));
     let twins = twin.topic_data.iter().flat_map(|topic| &topic.partition_data);
     assert!(batches.eq(twins.map(|data| (data.index, data.records.as_deref().unwrap_or_default()))));
 }

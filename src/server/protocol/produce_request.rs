@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use super::codes::Disconnect;
-use super::request_header::{Call, check_count};
+use super::request_header::{RequestHeader, check_item_count};
 use crate::primitive::Reader;
 
 #[derive(Debug)]
@@ -23,16 +23,16 @@ pub(in crate::server) struct ProduceTopic {
 }
 
 impl ProduceRequest {
-    pub(in crate::server) fn read(call: &Call, body: &[u8]) -> Result<Self, Disconnect> {
+    pub(in crate::server) fn read(header: &RequestHeader, body: &[u8]) -> Result<Self, Disconnect> {
         let mut reader = Reader::new(body);
-        reader.set_encoding(call.encoding());
+        reader.set_encoding(header.encoding());
         let transactional_id = reader.nullable_string()?.map(str::to_owned);
         let (acks, timeout_ms) = (reader.i16()?, reader.i32()?);
-        let (mut topics, mut things) = (Vec::new(), 0);
+        let (mut topics, mut items) = (Vec::new(), 0);
         for _ in 0..reader.array_count()? {
             let (name, count) = (reader.string()?.to_owned(), reader.array_count()?);
-            things += count.max(1);
-            check_count([things])?;
+            items += count.max(1);
+            check_item_count([items])?;
             let mut batches = Vec::new();
             for _ in 0..count {
                 let (partition, len) = (reader.i32()?, reader.nullable_bytes()?.map_or(0, <[u8]>::len));

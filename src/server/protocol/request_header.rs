@@ -10,11 +10,11 @@ use super::messages::{Api, RequestBody};
 use crate::primitive::{Encoding, Reader};
 
 /// Maximum number of partitions, topics or groups in one request.
-pub(in crate::server) const THINGS_MAX: usize = 10_000;
+pub(in crate::server) const MAX_REQUEST_ITEMS: usize = 10_000;
 
 /// The header of a request.
 #[derive(Clone, Debug)]
-pub(in crate::server) struct Call {
+pub(in crate::server) struct RequestHeader {
     pub(in crate::server) api: Api,
     /// A supported version, except for `ApiVersions`, which gets a response in any version.
     pub(in crate::server) version: i16,
@@ -22,24 +22,24 @@ pub(in crate::server) struct Call {
     pub(in crate::server) client_id: String,
 }
 
-impl Call {
+impl RequestHeader {
     /// Parses the header at the start of a frame. Returns it with the position at which the body starts.
     pub(in crate::server) fn read(frame: &[u8]) -> Result<(Self, usize), Disconnect> {
         let mut reader = Reader::new(frame);
         let (key, version, correlation_id) = (reader.i16()?, reader.i16()?, reader.i32()?);
         let api = Api::of(key).ok_or_else(|| Disconnect::because(format_args!("unsupported API key {key}")))?;
-        let mut call = Call { api, version, correlation_id, client_id: String::new() };
+        let mut header = RequestHeader { api, version, correlation_id, client_id: String::new() };
         if api.versions().contains(&version) {
-            call.client_id = reader.nullable_string()?.unwrap_or_default().to_owned();
-            reader.set_encoding(call.encoding());
+            header.client_id = reader.nullable_string()?.unwrap_or_default().to_owned();
+            reader.set_encoding(header.encoding());
             reader.end_of_struct(|_, _| Ok(()))?;
         } else if api != Api::ApiVersions {
-            let served = api.versions();
+            let supported = api.versions();
             return Err(Disconnect::because(format_args!(
-                "unsupported version {version} of {api:?}: the supported versions are {served:?}"
+                "unsupported version {version} of {api:?}: the supported versions are {supported:?}"
             )));
         }
-        Ok((call, frame.len() - reader.remaining()))
+        Ok((header, frame.len() - reader.remaining()))
     }
 
     /// Decodes the request body. Trailing bytes are ignored, as in Kafka: librdkafka sends three when it requests the
@@ -53,24 +53,24 @@ impl Call {
     }
 }
 
-/// Rejects a request whose lists, with the lengths `lens`, have more than [`THINGS_MAX`] items in total. An empty list
+/// Rejects a request whose lists, with the lengths `lens`, have more than [`MAX_REQUEST_ITEMS`] items in total. An empty list
 /// counts as one item.
-pub(in crate::server) fn check_count(lens: impl IntoIterator<Item = usize>) -> Result<(), Disconnect> {
+pub(in crate::server) fn check_item_count(lens: impl IntoIterator<Item = usize>) -> Result<(), Disconnect> {
     match lens.into_iter().map(|len| len.max(1)).sum() {
-        0..=THINGS_MAX => Ok(()),
+        0..=MAX_REQUEST_ITEMS => Ok(()),
         count => Err(Disconnect::because(format_args!(
-            "a request names {count} items, which exceeds the limit of {THINGS_MAX}"
+            "a request names {count} items, which exceeds the limit of {MAX_REQUEST_ITEMS}"
         ))),
     }
 }
 
 /// Checks the number of items and removes duplicates, so that a small request cannot multiply a large response.
 pub(in crate::server) fn distinct<T, K: Hash + Eq>(
-    mut things: Vec<T>,
+    mut items: Vec<T>,
     key: impl Fn(&T) -> K,
 ) -> Result<Vec<T>, Disconnect> {
-    check_count([things.len()])?;
+    check_item_count([items.len()])?;
     let mut seen = HashSet::new();
-    things.retain(|thing| seen.insert(key(thing)));
-    Ok(things)
+    items.retain(|item| seen.insert(key(item)));
+    Ok(items)
 }

@@ -7,69 +7,69 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::codes::Disconnect;
 use super::messages::{Api, ResponseBody};
-use super::request_header::Call;
-use crate::log::{Fetched, InFile};
+use super::request_header::RequestHeader;
+use crate::log::{Fetched, FileRegion};
 use crate::primitive::{Encoding, Writer};
 
 /// Slices up to this size are copied, which is cheaper than a separate chunk.
-const COPIED_MAX: usize = 1024;
+const MAX_COPIED_SLICE_BYTES: usize = 1024;
 
 /// Minimum slice size for which opening the file for `sendfile` pays off.
-const FROM_FILE_MIN: usize = 64 << 10;
+const MIN_SENDFILE_BYTES: usize = 64 << 10;
 
 /// A chunk of a response, with its file region if it should be sent with `sendfile`.
-type Piece = (Bytes, Option<InFile>);
+type ResponseChunk = (Bytes, Option<FileRegion>);
 
 /// The unsent bytes of a response, including the size prefix and header. The default value is empty and sends nothing.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Answer {
-    pieces: VecDeque<Piece>,
+pub(in crate::server) struct Response {
+    chunks: VecDeque<ResponseChunk>,
     len: usize,
     /// The number of bytes that were log slices when the response was built.
     borrowed: usize,
 }
 
-impl Answer {
+impl Response {
     /// Encodes `body` as the response to the request with this header.
-    pub(in crate::server) fn to(call: &Call, body: &impl ResponseBody) -> Result<Self, Disconnect> {
+    pub(in crate::server) fn encode(header: &RequestHeader, body: &impl ResponseBody) -> Result<Self, Disconnect> {
         let mut bytes = BytesMut::with_capacity(128);
-        body.write_to(&mut bytes, call.version)?;
-        let mut writing = Writing::new(call);
-        writing.add(bytes.freeze());
-        Ok(Answer { borrowed: 0, ..writing.finish()? })
+        body.write_to(&mut bytes, header.version)?;
+        let mut builder = ResponseBuilder::new(header);
+        builder.add(bytes.freeze());
+        Ok(Response { borrowed: 0, ..builder.finish()? })
     }
 
     /// Returns the heap memory that the unsent response uses. Log slices do not count if they `are_mapped`.
-    pub(in crate::server) fn memory(&self, are_mapped: bool) -> usize {
+    pub(in crate::server) fn heap_bytes(&self, are_mapped: bool) -> usize {
         if are_mapped { self.len - self.borrowed } else { self.len }
     }
 
     /// Takes the file region of the next [chunk](Buf::chunk), if that chunk should be sent with `sendfile`.
-    pub(in crate::server) fn take_in_file(&mut self) -> Option<InFile> {
-        self.pieces.front_mut()?.1.take()
+    pub(in crate::server) fn take_file_region(&mut self) -> Option<FileRegion> {
+        self.chunks.front_mut()?.1.take()
     }
 
     /// Appends the next response, so that both are sent together.
-    pub(in crate::server) fn append(&mut self, mut next: Answer) {
-        self.pieces.append(&mut next.pieces);
+    pub(in crate::server) fn append(&mut self, mut next: Response) {
+        self.chunks.append(&mut next.chunks);
         self.len += next.len;
         self.borrowed += next.borrowed;
     }
 }
 
-impl Buf for Answer {
+impl Buf for Response {
     fn remaining(&self) -> usize {
         self.len
     }
 
     fn chunk(&self) -> &[u8] {
-        self.pieces.front().map_or(&[], |(bytes, _)| bytes)
+        self.chunks.front().map_or(&[], |(bytes, _)| bytes)
     }
 
     fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let mut count = 0;
         for (slice, (bytes, _)) in
-            slices.iter_mut().zip(self.pieces.iter().take_while(|(_, in_file)| in_file.is_none()))
+            slices.iter_mut().zip(self.chunks.iter().take_while(|(_, in_file)| in_file.is_none()))
         {
             *slice = IoSlice::new(bytes);
             count += 1;
@@ -79,36 +79,36 @@ impl Buf for Answer {
 
     fn advance(&mut self, mut count: usize) {
         self.len -= count;
-        while let Some((piece, _)) = self.pieces.front_mut() {
-            if count < piece.len() {
-                return piece.advance(count);
+        while let Some((chunk, _)) = self.chunks.front_mut() {
+            if count < chunk.len() {
+                return chunk.advance(count);
             }
-            count -= piece.len();
-            self.pieces.pop_front();
+            count -= chunk.len();
+            self.chunks.pop_front();
         }
     }
 }
 
 /// Builds a response from encoded fields and log slices.
-pub(in crate::server) struct Writing {
+pub(in crate::server) struct ResponseBuilder {
     encoding: Encoding,
     /// The encoded fields, starting with a placeholder for the size prefix.
     own: Vec<u8>,
     /// The slices to insert, each with the index in `own` before which it belongs.
-    slices: Vec<(usize, Piece)>,
+    slices: Vec<(usize, ResponseChunk)>,
 }
 
-impl Writing {
+impl ResponseBuilder {
     /// Creates a builder and writes the response header.
-    pub(in crate::server) fn new(call: &Call) -> Self {
-        let (encoding, mut own) = (call.encoding(), Vec::with_capacity(128));
+    pub(in crate::server) fn new(header: &RequestHeader) -> Self {
+        let (encoding, mut own) = (header.encoding(), Vec::with_capacity(128));
         own.extend([0; 4]);
-        own.extend(call.correlation_id.to_be_bytes());
+        own.extend(header.correlation_id.to_be_bytes());
         // `ApiVersions` always uses the old header, because the client does not know the server's versions yet.
-        if encoding == Encoding::Flexible && call.api != Api::ApiVersions {
+        if encoding == Encoding::Flexible && header.api != Api::ApiVersions {
             own.push(0); // no tagged fields
         }
-        Writing { encoding, own, slices: Vec::new() }
+        ResponseBuilder { encoding, own, slices: Vec::new() }
     }
 
     /// Returns a writer that appends fields.
@@ -119,7 +119,7 @@ impl Writing {
     /// Appends existing bytes, copying them only if they are small.
     pub(in crate::server) fn add(&mut self, slice: Bytes) {
         match slice.len() {
-            0..=COPIED_MAX => self.own.extend_from_slice(&slice),
+            0..=MAX_COPIED_SLICE_BYTES => self.own.extend_from_slice(&slice),
             _ => self.slices.push((self.own.len(), (slice, None))),
         }
     }
@@ -132,25 +132,25 @@ impl Writing {
             }
             len -= slice.len();
             match slice.len() {
-                FROM_FILE_MIN.. => self.slices.push((self.own.len(), (slice, Some(in_file)))),
+                MIN_SENDFILE_BYTES.. => self.slices.push((self.own.len(), (slice, Some(in_file)))),
                 _ => self.add(slice),
             }
         }
     }
 
-    pub(in crate::server) fn finish(mut self) -> Result<Answer, Disconnect> {
+    pub(in crate::server) fn finish(mut self) -> Result<Response, Disconnect> {
         let borrowed: usize = self.slices.iter().map(|(_, (slice, _))| slice.len()).sum();
         let len = self.own.len() + borrowed;
         let size = i32::try_from(len - 4)
             .map_err(|_| Disconnect::because(format_args!("a response of {len} bytes is too large to send")))?;
         self.own[..4].copy_from_slice(&size.to_be_bytes());
-        let (mut own, mut taken, mut pieces) = (Bytes::from(self.own), 0, VecDeque::new());
-        for (at, slice) in self.slices {
-            pieces.extend([(own.split_to(at - taken), None), slice]);
-            taken = at;
+        let (mut own, mut taken, mut chunks) = (Bytes::from(self.own), 0, VecDeque::new());
+        for (position, slice) in self.slices {
+            chunks.extend([(own.split_to(position - taken), None), slice]);
+            taken = position;
         }
-        pieces.push_back((own, None));
-        pieces.retain(|(bytes, _)| !bytes.is_empty());
-        Ok(Answer { pieces, len, borrowed })
+        chunks.push_back((own, None));
+        chunks.retain(|(bytes, _)| !bytes.is_empty());
+        Ok(Response { chunks, len, borrowed })
     }
 }

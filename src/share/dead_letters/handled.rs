@@ -24,9 +24,9 @@ use crate::types::Offset;
 const LETTERS_PER_SYNC: usize = 500;
 
 /// A membership in a redrive group, which keeps the group from being reset or deleted.
-struct Membership(Arc<ShareMember>);
+struct RedriveMembership(Arc<ShareMember>);
 
-impl Drop for Membership {
+impl Drop for RedriveMembership {
     fn drop(&mut self) {
         self.0.leave();
     }
@@ -41,7 +41,7 @@ impl ShareGroups {
     pub(crate) fn unhandled_letters(&self, partition: &Partition) -> Result<impl Fn(Offset) -> Offset + use<>> {
         let group = redrive_group(partition.name().topic());
         let share = self.find(&group).and_then(|group| group.find(partition));
-        if share.is_none() && self.shared.coordinator.is_share_group(&group) {
+        if share.is_none() && self.context.coordinator.is_share_group(&group) {
             self.check_state(&group, partition)?;
         }
         Ok(move |from| share.as_ref().map_or(from, |share| share.next_unhandled(from)))
@@ -62,7 +62,7 @@ impl ShareGroups {
         mut select: impl FnMut(&Partition, &Record<'_>) -> Option<T>,
         mut handle: impl FnMut(Vec<T>) -> Vec<bool>,
     ) -> Result<()> {
-        let letters = self.shared.topics.get(topic)?;
+        let letters = self.context.topics.get(topic)?;
         let ends: Vec<_> = letters.partitions().iter().map(|partition| partition.high_watermark()).collect();
         let config = ShareConsumerConfig::new()
             .group_id(redrive_group(topic))
@@ -70,9 +70,9 @@ impl ShareGroups {
             .share_delivery_count_limit(i32::from(i16::MAX))
             .share_retry_backoff(Duration::ZERO)
             .share_partition_max_record_locks(100_000);
-        let membership = Membership(self.join(&config)?);
+        let membership = RedriveMembership(self.join(&config)?);
         membership.0.subscribe(&[topic])?;
-        let group = self.known(config.get_group_id())?;
+        let group = self.existing_group(config.get_group_id())?;
         let mut outcome = Ok(());
         for (partition, end) in letters.partitions().iter().zip(ends) {
             let Some(share) = group.find(partition) else { continue }; // the topic was deleted
@@ -83,11 +83,11 @@ impl ShareGroups {
 
     /// Discards the dead letters of a deleted queue before its name is reused. Until then they can still be redriven
     /// elsewhere.
-    pub(crate) fn discard_letters_of_deleted(&self, queue: &str) -> Result<()> {
-        let topics = &self.shared.topics;
+    pub(crate) fn discard_letters_of_deleted_queue(&self, queue: &str) -> Result<()> {
+        let topics = &self.context.topics;
         let is_deleted =
             || topics.get(queue).is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }));
-        let is_of_queue = |letter: &Record<'_>| {
+        let belongs_to_queue = |letter: &Record<'_>| {
             let has = |name| {
                 let name = format!("{PREFIX}errors.{name}");
                 letter.headers().any(|header| header.key() == name && header.value() == Some(queue.as_bytes()))
@@ -108,7 +108,7 @@ impl ShareGroups {
                 continue;
             }
             // Checked for each letter, because another thread may create the queue meanwhile.
-            let select = |_: &Partition, letter: &Record<'_>| (is_of_queue(letter) && is_deleted()).then_some(());
+            let select = |_: &Partition, letter: &Record<'_>| (belongs_to_queue(letter) && is_deleted()).then_some(());
             match self.handle_letters(&name, select, |letters| vec![true; letters.len()]) {
                 Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
                     tracing::error!("cannot discard all dead letters of the deleted queue {queue}: {error}");
@@ -191,14 +191,14 @@ impl SharePartition {
     }
 
     fn wait_for_other_redrives(&self) -> Result<DeadLetterGuard<'_>> {
-        let (mut state, this) = (self.usable()?, thread::current().id());
-        while state.buried_by.is_some_and(|other| other != this) {
-            self.are_buried.wait(&mut state);
+        let (mut state, this_thread) = (self.lock_open_state()?, thread::current().id());
+        while state.dead_letter_thread.is_some_and(|other| other != this_thread) {
+            self.dead_letter_writer_idle.wait(&mut state);
         }
         if state.is_closing {
             return Err(Error::new(ErrorKind::Closed));
         }
-        if state.buried_by.replace(this).is_some() {
+        if state.dead_letter_thread.replace(this_thread).is_some() {
             return Err(Error::illegal_state(
                 "cannot redrive or discard dead letters from a task that was woken by a redrive on the same thread",
             ));
@@ -208,10 +208,10 @@ impl SharePartition {
 
     /// Marks runs of offsets as finished, and syncs the state log.
     fn mark_handled(&self, runs: Vec<(Offset, Offset)>) -> Result<()> {
-        let now = self.group.shared.clock.now();
-        let mut writer = self.writing.lock();
-        drop(self.usable()?);
-        let ranges = acknowledged(runs);
+        let now = self.group.context.clock.now();
+        let mut writer = self.writer.lock();
+        drop(self.lock_open_state()?);
+        let ranges = acknowledged_ranges(runs);
         writer.update(Update { ranges: ranges.clone(), ..Update::default() }, now)?;
         let (start, done_count) = {
             let in_flight = &mut self.state.lock().in_flight;
@@ -221,7 +221,7 @@ impl SharePartition {
             (Some(in_flight.start()), Some(i32::try_from(in_flight.done_count()).unwrap_or(i32::MAX)))
         };
         let end = writer.update(Update { start, done_count, ..Update::default() }, now)?;
-        if writer.wants_snapshot() {
+        if writer.needs_snapshot() {
             // A snapshot that fails is tried again with the next change.
             let _ = self.write_snapshot(&mut writer, false);
         }
@@ -232,13 +232,19 @@ impl SharePartition {
 }
 
 /// Sorts and merges runs of finished offsets into `Acknowledged` state ranges.
-fn acknowledged(mut runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
+fn acknowledged_ranges(mut runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
     runs.sort_unstable();
     let mut ranges: Vec<StateRange> = Vec::new();
     for (first, last) in runs {
         match ranges.last_mut() {
             Some(range) if first <= range.last + 1 => range.last = range.last.max(last),
-            _ => ranges.push(StateRange { first, last, state: RecordState::Acknowledged, count: 0, not_before: None }),
+            _ => ranges.push(StateRange {
+                first,
+                last,
+                state: RecordState::Acknowledged,
+                delivery_count: 0,
+                not_before: None,
+            }),
         }
     }
     ranges

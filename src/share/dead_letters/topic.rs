@@ -62,7 +62,7 @@ pub(crate) fn upgrade_dead_letter_topics(topics: &Topics) {
 /// With `is_accepted`, the record has already passed its source topic's size limit: `max.message.bytes` does not apply,
 /// and `segment.bytes` is raised if necessary. `store.max.bytes` never applies, because moving a record is what lets
 /// its source be freed.
-pub(crate) fn append_moved(
+pub(crate) fn append_moved_record(
     topics: &Topics,
     target: &Arc<Partition>,
     batch: &mut BatchBuilder,

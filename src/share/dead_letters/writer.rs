@@ -8,13 +8,13 @@
 use std::thread;
 use std::time::Duration;
 
-use super::topic::{append_moved, get_or_create};
+use super::topic::{append_moved_record, get_or_create};
 use crate::error::{ErrorKind, Result};
 use crate::record::{BatchBuilder, Record};
 use crate::share::in_flight::InFlight;
-use crate::share::partition::reader::Reader;
+use crate::share::partition::reader::PlanReader;
 use crate::share::partition::{SharePartition, micros};
-use crate::share::settings::rules::Rules;
+use crate::share::settings::rules::GroupRules;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
@@ -26,10 +26,10 @@ pub(crate) const PREFIX: &str = "__dlq.";
 pub(crate) const EMPTY_COPY_HEADER: &str = "__dlq.errors.empty";
 
 /// Maximum number of dead letters that are written with one sync.
-const LETTERS_AT_A_TIME: i64 = 100;
+const DEAD_LETTERS_PER_SYNC: i64 = 100;
 
 /// Delay before a failed dead-letter write is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Held by the one thread that is writing or redriving the dead letters of a partition. Dropping it schedules the timer
 /// for the remaining dead letters.
@@ -38,10 +38,10 @@ pub(in crate::share) struct DeadLetterGuard<'a>(pub(in crate::share) &'a SharePa
 impl Drop for DeadLetterGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        state.buried_by = None;
-        self.0.call_timer(&state);
+        state.dead_letter_thread = None;
+        self.0.schedule_timer(&state);
         drop(state);
-        self.0.are_buried.notify_all();
+        self.0.dead_letter_writer_idle.notify_all();
     }
 }
 
@@ -54,39 +54,40 @@ impl SharePartition {
     pub(in crate::share) fn write_dead_letters(&self) -> Result<()> {
         let Some(rules) = self.group.rules() else { return Ok(()) };
         {
-            let mut state = self.usable()?;
-            if state.buried_by.is_some() {
+            let mut state = self.lock_open_state()?;
+            if state.dead_letter_thread.is_some() {
                 return Ok(()); // a thread that deletes a topic also runs the timer's tasks
             }
-            state.buried_by = Some(thread::current().id());
+            state.dead_letter_thread = Some(thread::current().id());
         }
         let _guard = DeadLetterGuard(self);
         loop {
             let (first, last, is_sent, letters) = {
-                let state = self.usable()?;
-                if state.is_closing || state.dead_letters.as_ref().is_some_and(|(_, at)| self.now() < *at) {
+                let state = self.lock_open_state()?;
+                if state.is_closing || state.dead_letter_failure.as_ref().is_some_and(|(_, at)| self.now() < *at) {
                     return Ok(());
                 }
-                let Some((first, last, count, is_sent)) = state.in_flight.to_bury(LETTERS_AT_A_TIME) else {
+                let Some((first, last, count, is_sent)) = state.in_flight.next_archiving_run(DEAD_LETTERS_PER_SYNC)
+                else {
                     return Ok(());
                 };
-                let reason = |offset| SharePartition::reason(&state, offset);
+                let reason = |offset| SharePartition::failure_reason(&state, offset);
                 let letters: Vec<_> = (first..=last).map(|offset| (offset, count, reason(offset))).collect();
                 (first, last, is_sent, letters)
             };
-            let (end, sent) = if is_sent { (last + 1, Ok(())) } else { self.send(&rules, &letters) };
+            let (end, sent) = if is_sent { (last + 1, Ok(())) } else { self.append_dead_letters(&rules, &letters) };
             if first < end {
-                self.bury(first, end - 1)?;
+                self.archive_dead_lettered(first, end - 1)?;
             }
             match sent {
-                Ok(()) => self.state.lock().dead_letters = None,
+                Ok(()) => self.state.lock().dead_letter_failure = None,
                 Err(error) => {
                     let mut state = self.state.lock();
-                    if state.dead_letters.is_none() {
+                    if state.dead_letter_failure.is_none() {
                         let (group, partition) = (&*self.group.name, self.partition.name());
                         tracing::warn!(group, %partition, "cannot write a dead letter; it will be retried: {error}");
                     }
-                    state.dead_letters = Some((error, self.now() + micros(RETRY_AFTER)));
+                    state.dead_letter_failure = Some((error, self.now() + micros(DEAD_LETTER_RETRY_DELAY)));
                     return Ok(());
                 }
             }
@@ -95,33 +96,38 @@ impl SharePartition {
 
     /// Stops writing dead letters, and waits until a write in progress is recorded in the state log. Otherwise the next
     /// open would write those dead letters again.
-    pub(in crate::share) fn end_dead_letters(&self) {
+    pub(in crate::share) fn stop_dead_letter_writes(&self) {
         let (mut state, this) = (self.state.lock(), thread::current().id());
         state.is_closing = true;
-        while state.buried_by.is_some_and(|other| other != this) {
-            self.are_buried.wait(&mut state);
+        while state.dead_letter_thread.is_some_and(|other| other != this) {
+            self.dead_letter_writer_idle.wait(&mut state);
         }
     }
 
     /// Appends and syncs dead letters. Returns the source offset below which all of them are durable, and the first
     /// error.
-    fn send(&self, rules: &Rules, letters: &[(Offset, i16, Option<String>)]) -> (Offset, Result<()>) {
+    fn append_dead_letters(
+        &self,
+        rules: &GroupRules,
+        letters: &[(Offset, i16, Option<String>)],
+    ) -> (Offset, Result<()>) {
         let first = letters.first().map_or(0, |(offset, ..)| *offset);
-        let topic = rules.dead_letters.as_ref().map(|name| get_or_create(&self.group.shared.topics, name)).transpose();
+        let topic =
+            rules.dead_letter_topic.as_ref().map(|name| get_or_create(&self.group.context.topics, name)).transpose();
         let target = topic.and_then(|topic| {
-            let of = |topic: Arc<Topic>| {
+            let target_partition = |topic: Arc<Topic>| {
                 topic.partition(self.partition.name().partition() % topic.partition_count()).cloned()
             };
-            topic.map(of).transpose()
+            topic.map(target_partition).transpose()
         });
         let target = match target {
             Ok(Some(target)) => target,
             Ok(None) => return (first + Offset::try_from(letters.len()).unwrap_or(0), Ok(())), // dead letters were disabled
             Err(error) => return (first, Err(error)),
         };
-        let (mut end, mut outcome, mut reader) = (first, Ok(()), Reader::default());
+        let (mut end, mut outcome, mut reader) = (first, Ok(()), PlanReader::default());
         for (offset, count, reason) in letters {
-            outcome = self.send_one(rules, &target, &mut reader, *offset, *count, reason.as_deref());
+            outcome = self.append_dead_letter(rules, &target, &mut reader, *offset, *count, reason.as_deref());
             if outcome.is_err() {
                 break;
             }
@@ -133,40 +139,48 @@ impl SharePartition {
         }
     }
 
-    fn send_one(
+    fn append_dead_letter(
         &self,
-        rules: &Rules,
+        rules: &GroupRules,
         target: &Arc<Partition>,
-        reader: &mut Reader,
+        reader: &mut PlanReader,
         offset: Offset,
         count: i16,
         reason: Option<&str>,
     ) -> Result<()> {
-        let topics = &self.group.shared.topics;
+        let topics = &self.group.context.topics;
         // Ignore the group's isolation level: the record may have been delivered under other settings.
         let options = FetchOptions::new().max_bytes(1);
-        let records = match reader.read(&self.partition, &InFlight::look_at(offset, offset), 1, false, &options) {
+        let records = match reader.read(&self.partition, &InFlight::read_only_plan(offset, offset), 1, false, &options)
+        {
             Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()), // already deleted
             Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
-                let mut letter = self.letter(offset, NO_TIMESTAMP, count, reason, None);
-                return append_moved(topics, target, &mut letter, false, false).map(drop);
+                let mut build_dead_letter = self.build_dead_letter(offset, NO_TIMESTAMP, count, reason, None);
+                return append_moved_record(topics, target, &mut build_dead_letter, false, false).map(drop);
             }
             records => records?,
         };
         for record in &records {
-            let letter = |copied| self.letter(record.offset(), record.timestamp(), count, reason, copied);
+            let build_dead_letter =
+                |copied| self.build_dead_letter(record.offset(), record.timestamp(), count, reason, copied);
             // The size limit of the dead-letter topic applies only to the added headers. The record itself has already
             // passed the limit of its own topic.
-            let is_accepted = letter(None).len() <= target.log()?.config().get_max_message_bytes();
-            let copied = rules.copies_dead.then_some(&record);
-            append_moved(topics, target, &mut letter(copied), copied.and_then(Record::key).is_some(), is_accepted)?;
+            let is_accepted = build_dead_letter(None).len() <= target.log()?.config().get_max_message_bytes();
+            let copied = rules.copies_dead_letter_records.then_some(&record);
+            append_moved_record(
+                topics,
+                target,
+                &mut build_dead_letter(copied),
+                copied.and_then(Record::key).is_some(),
+                is_accepted,
+            )?;
         }
         Ok(())
     }
 
     /// Builds the batch that holds the dead letter for one record. `copied` is the record, if its content is to be
     /// included.
-    fn letter(
+    fn build_dead_letter(
         &self,
         offset: Offset,
         timestamp: Timestamp,
@@ -175,29 +189,32 @@ impl SharePartition {
         copied: Option<&Record<'_>>,
     ) -> BatchBuilder {
         let name = self.partition.name();
-        let cut = format!("the process ended during delivery {count}");
-        let own = [
+        let crash_reason = format!("the process ended during delivery {count}");
+        let dlq_headers = [
             ("errors.topic", name.topic().to_owned()),
             ("errors.partition", name.partition().to_string()),
             ("errors.offset", offset.to_string()),
             ("errors.group", self.group.name.to_string()),
             ("errors.delivery.count", count.to_string()),
-            ("errors.message", reason.map_or(cut, str::to_owned)),
+            ("errors.message", reason.map_or(crash_reason, str::to_owned)),
             ("errors.timestamp", timestamp.to_string()),
         ];
-        let own: Vec<_> = own.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value)).collect();
-        let kept = copied.into_iter().flat_map(Record::headers);
-        let kept: Vec<_> = kept.map(|header| (header.key().into_owned(), header.value())).collect();
-        let kept = kept.iter().filter(|(name, _)| name != EMPTY_COPY_HEADER && !own.iter().any(|(own, _)| own == name));
-        let headers = kept.map(|(name, value)| (name.as_str(), *value));
-        let headers = headers.chain(own.iter().map(|(name, value)| (name.as_str(), Some(value.as_bytes()))));
+        let dlq_headers: Vec<_> =
+            dlq_headers.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value)).collect();
+        let copied_headers = copied.into_iter().flat_map(Record::headers);
+        let copied_headers: Vec<_> = copied_headers.map(|header| (header.key().into_owned(), header.value())).collect();
+        let copied_headers = copied_headers.iter().filter(|(name, _)| {
+            name != EMPTY_COPY_HEADER && !dlq_headers.iter().any(|(dlq_headers, _)| dlq_headers == name)
+        });
+        let headers = copied_headers.map(|(name, value)| (name.as_str(), *value));
+        let headers = headers.chain(dlq_headers.iter().map(|(name, value)| (name.as_str(), Some(value.as_bytes()))));
         let mut headers: Vec<_> = headers.collect();
         let (key, value) = (copied.and_then(Record::key), copied.and_then(Record::value));
         if copied.is_some() && key.is_none() && value.is_none() {
             headers.push((EMPTY_COPY_HEADER, Some(b"true")));
         }
         let mut batch = BatchBuilder::new();
-        batch.push(self.group.shared.clock.now(), key, value, headers.iter().copied());
+        batch.push(self.group.context.clock.now(), key, value, headers.iter().copied());
         batch
     }
 }

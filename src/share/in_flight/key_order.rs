@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use crate::share::run_map::{Span, Spans};
+use crate::share::run_map::{OffsetRun, RunMap};
 use crate::types::Offset;
 
 /// Tracks the unfinished records of each key. The first one is the key's *head*, and blocks the others. Keys are
@@ -15,7 +15,7 @@ pub(super) struct KeyOrder {
     /// The key of each head.
     heads: HashMap<Offset, u64>,
     /// The blocked records of all keys.
-    blocked: Spans<Blocked>,
+    blocked: RunMap<BlockedRun>,
     /// Number of runs in all `queues`.
     run_count: usize,
 }
@@ -29,57 +29,57 @@ struct KeyQueue {
 
 /// Consecutive blocked records.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Blocked {
+pub(super) struct BlockedRun {
     pub(super) last: Offset,
     /// The delivery count so far.
-    pub(super) count: i16,
+    pub(super) delivery_count: i16,
 }
 
-impl Span for Blocked {
+impl OffsetRun for BlockedRun {
     fn last(&self) -> Offset {
         self.last
     }
 
-    fn up_to(self, last: Offset) -> Self {
-        Blocked { last, ..self }
+    fn with_last(self, last: Offset) -> Self {
+        BlockedRun { last, ..self }
     }
 
-    fn joins(&self, other: &Self) -> bool {
-        self.count == other.count
+    fn can_merge(&self, other: &Self) -> bool {
+        self.delivery_count == other.delivery_count
     }
 }
 
 impl KeyOrder {
-    /// Returns whether the record at `offset` may be delivered. If not, it is blocked until [`end`](KeyOrder::end) returns it.
-    pub(super) fn begin(&mut self, key: u64, offset: Offset, count: i16) -> bool {
+    /// Returns whether the record at `offset` may be delivered. If not, it is blocked until [`finish_head`](KeyOrder::finish_head) returns it.
+    pub(super) fn admit_or_block(&mut self, key: u64, offset: Offset, count: i16) -> bool {
         let Some(queue) = self.queues.get_mut(&key) else {
             self.queues.insert(key, KeyQueue { head: offset, blocked: VecDeque::new() });
             self.heads.insert(offset, key);
             return true;
         };
         if queue.head != offset {
-            let at = queue.blocked.partition_point(|(first, _)| *first < offset);
-            match at.checked_sub(1).and_then(|before| queue.blocked.get_mut(before)) {
+            let index = queue.blocked.partition_point(|(first, _)| *first < offset);
+            match index.checked_sub(1).and_then(|before| queue.blocked.get_mut(before)) {
                 Some((_, last)) if *last + 1 == offset => *last = offset,
                 _ => {
-                    queue.blocked.insert(at, (offset, offset));
+                    queue.blocked.insert(index, (offset, offset));
                     self.run_count += 1;
                 }
             }
-            self.blocked.insert(offset, Blocked { last: offset, count });
+            self.blocked.insert(offset, BlockedRun { last: offset, delivery_count: count });
         }
         queue.head == offset
     }
 
     /// Makes a record that is already in flight the head of its key, unless the key has one.
-    pub(super) fn lead(&mut self, key: u64, offset: Offset) {
+    pub(super) fn set_head_if_absent(&mut self, key: u64, offset: Offset) {
         if !self.queues.contains_key(&key) {
-            self.begin(key, offset, 0);
+            self.admit_or_block(key, offset, 0);
         }
     }
 
     /// Finishes the head at `offset`. Returns the next head of its key, with its delivery count.
-    pub(super) fn end(&mut self, offset: Offset) -> Option<(Offset, i16)> {
+    pub(super) fn finish_head(&mut self, offset: Offset) -> Option<(Offset, i16)> {
         let key = self.heads.remove(&offset)?;
         let queue = self.queues.get_mut(&key)?;
         let Some((next, last)) = queue.blocked.pop_front() else {
@@ -93,22 +93,22 @@ impl KeyOrder {
         }
         queue.head = next;
         self.heads.insert(next, key);
-        Some((next, self.blocked.take(next, next).first().map_or(0, |(_, run)| run.count)))
+        Some((next, self.blocked.remove_range(next, next).first().map_or(0, |(_, run)| run.delivery_count)))
     }
 
     /// Finishes all heads in a range of offsets, and returns the next heads.
-    pub(super) fn end_within(&mut self, first: Offset, last: Offset) -> Vec<(Offset, i16)> {
+    pub(super) fn finish_heads_within(&mut self, first: Offset, last: Offset) -> Vec<(Offset, i16)> {
         let len = usize::try_from(last.saturating_sub(first)).unwrap_or(0);
         if len <= self.heads.len() {
-            return (first..=last).filter_map(|offset| self.end(offset)).collect();
+            return (first..=last).filter_map(|offset| self.finish_head(offset)).collect();
         }
         let ended: Vec<_> = self.heads.keys().filter(|offset| (first..=last).contains(*offset)).copied().collect();
-        ended.into_iter().filter_map(|offset| self.end(offset)).collect()
+        ended.into_iter().filter_map(|offset| self.finish_head(offset)).collect()
     }
 
     /// Drops the records below `to`, and returns the new heads in offset order.
-    pub(super) fn raise(&mut self, to: Offset) -> Vec<(Offset, i16)> {
-        if !self.blocked.take(0, to - 1).is_empty() {
+    pub(super) fn advance_start(&mut self, to: Offset) -> Vec<(Offset, i16)> {
+        if !self.blocked.remove_range(0, to - 1).is_empty() {
             for queue in self.queues.values_mut() {
                 queue.blocked.retain_mut(|(first, last)| {
                     *first = to.max(*first);
@@ -118,7 +118,7 @@ impl KeyOrder {
             self.run_count = self.queues.values().map(|queue| queue.blocked.len()).sum();
         }
         let ended: Vec<_> = self.heads.keys().filter(|offset| **offset < to).copied().collect();
-        let mut heads: Vec<_> = ended.into_iter().filter_map(|offset| self.end(offset)).collect();
+        let mut heads: Vec<_> = ended.into_iter().filter_map(|offset| self.finish_head(offset)).collect();
         heads.sort_unstable();
         heads
     }
@@ -138,7 +138,7 @@ impl KeyOrder {
         self.queues.get(&key).map(|queue| queue.head)
     }
 
-    pub(super) fn blocked(&self) -> &Spans<Blocked> {
+    pub(super) fn blocked(&self) -> &RunMap<BlockedRun> {
         &self.blocked
     }
 
@@ -150,7 +150,7 @@ impl KeyOrder {
     /// Returns each blocked record with its delivery count.
     #[cfg(test)]
     pub(super) fn iter(&self) -> impl Iterator<Item = (Offset, i16)> + '_ {
-        self.blocked.iter().flat_map(|(first, run)| (first..=run.last).map(move |offset| (offset, run.count)))
+        self.blocked.iter().flat_map(|(first, run)| (first..=run.last).map(move |offset| (offset, run.delivery_count)))
     }
 }
 
@@ -163,22 +163,27 @@ mod tests {
     #[test]
     fn records_of_one_key_are_unblocked_in_offset_order() {
         let mut order = KeyOrder::default();
-        assert!(order.begin(1, 5, 0) && order.begin(2, 6, 0) && !order.begin(1, 9, 3) && !order.begin(1, 7, 0));
-        assert!(order.begin(1, 5, 1), "the head of a key can be redelivered");
+        assert!(
+            order.admit_or_block(1, 5, 0)
+                && order.admit_or_block(2, 6, 0)
+                && !order.admit_or_block(1, 9, 3)
+                && !order.admit_or_block(1, 7, 0)
+        );
+        assert!(order.admit_or_block(1, 5, 1), "the head of a key can be redelivered");
         assert!(order.iter().eq([(7, 0), (9, 3)]));
-        assert_eq!([order.end(6), order.end(5)], [None, Some((7, 0))]);
-        assert!(order.begin(1, 7, 0) && !order.begin(1, 11, 0));
-        assert_eq!(order.raise(8), [(9, 3)]);
-        assert_eq!([order.end(9), order.end(11)], [Some((11, 0)), None]);
+        assert_eq!([order.finish_head(6), order.finish_head(5)], [None, Some((7, 0))]);
+        assert!(order.admit_or_block(1, 7, 0) && !order.admit_or_block(1, 11, 0));
+        assert_eq!(order.advance_start(8), [(9, 3)]);
+        assert_eq!([order.finish_head(9), order.finish_head(11)], [Some((11, 0)), None]);
         assert!(order.is_idle() && order.blocked().len() == 0 && order.run_count() == 0 && order.queues.is_empty());
     }
 
     #[test]
     fn burst_of_one_key_takes_one_run() {
         let mut order = KeyOrder::default();
-        assert_eq!((0..100_000).filter(|offset| order.begin(1, *offset, 0)).count(), 1);
+        assert_eq!((0..100_000).filter(|offset| order.admit_or_block(1, *offset, 0)).count(), 1);
         assert_eq!((order.blocked().len(), order.blocked().run_count(), order.run_count()), (99_999, 1, 1));
-        assert_eq!([order.end(0), order.end(1)], [Some((1, 0)), Some((2, 0))]);
+        assert_eq!([order.finish_head(0), order.finish_head(1)], [Some((1, 0)), Some((2, 0))]);
     }
 
     /// Compares with a model that lists all unfinished records, in which only the first record of each key may be
@@ -190,35 +195,40 @@ mod tests {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % end
         };
-        let (mut order, mut open) = (KeyOrder::default(), BTreeMap::<Offset, u64>::new());
-        let has_turn = |open: &BTreeMap<Offset, u64>, offset| {
-            open.get(&offset).is_some_and(|key| open.range(..offset).all(|(_, other)| other != key))
+        let (mut order, mut unfinished) = (KeyOrder::default(), BTreeMap::<Offset, u64>::new());
+        let is_head = |unfinished: &BTreeMap<Offset, u64>, offset| {
+            unfinished.get(&offset).is_some_and(|key| unfinished.range(..offset).all(|(_, other)| other != key))
         };
         for offset in 0..1000 {
             let key = random(6);
-            open.insert(offset, key);
-            assert_eq!(order.begin(key, offset, 7), has_turn(&open, offset));
-            while random(8) < 4 && !open.is_empty() {
+            unfinished.insert(offset, key);
+            assert_eq!(order.admit_or_block(key, offset, 7), is_head(&unfinished, offset));
+            while random(8) < 4 && !unfinished.is_empty() {
                 let from = offset - random(40) as Offset;
-                let Some((&done, &key)) = open.range(from..).next() else { break };
-                if !has_turn(&open, done) {
+                let Some((&done, &key)) = unfinished.range(from..).next() else { break };
+                if !is_head(&unfinished, done) {
                     continue; // a blocked record cannot be finished
                 }
-                open.remove(&done);
-                let next = open.iter().find(|(_, other)| **other == key).map(|(next, _)| (*next, 7));
-                assert_eq!(order.end(done), next);
+                unfinished.remove(&done);
+                let next = unfinished.iter().find(|(_, other)| **other == key).map(|(next, _)| (*next, 7));
+                assert_eq!(order.finish_head(done), next);
             }
             if random(200) == 0 {
                 let to = offset - random(30) as Offset;
-                let before: Vec<_> =
-                    open.keys().copied().filter(|offset| to <= *offset && !has_turn(&open, *offset)).collect();
-                open = open.split_off(&to);
-                let mut freed = order.raise(to);
+                let before: Vec<_> = unfinished
+                    .keys()
+                    .copied()
+                    .filter(|offset| to <= *offset && !is_head(&unfinished, *offset))
+                    .collect();
+                unfinished = unfinished.split_off(&to);
+                let mut freed = order.advance_start(to);
                 freed.sort_unstable();
-                assert!(freed.into_iter().eq(before.into_iter().filter(|at| has_turn(&open, *at)).map(|at| (at, 7))));
+                assert!(
+                    freed.into_iter().eq(before.into_iter().filter(|at| is_head(&unfinished, *at)).map(|at| (at, 7)))
+                );
             }
-            let behind = open.keys().filter(|offset| !has_turn(&open, **offset)).map(|offset| (*offset, 7));
-            assert!(order.iter().eq(behind.collect::<Vec<_>>()));
+            let blocked = unfinished.keys().filter(|offset| !is_head(&unfinished, **offset)).map(|offset| (*offset, 7));
+            assert!(order.iter().eq(blocked.collect::<Vec<_>>()));
         }
         assert!(order.queues.len() <= 6 && order.heads.len() == order.queues.len());
     }

@@ -1,96 +1,115 @@
 //! Acquisition locks: which member and delivery own a record, and when the lock expires.
 
-use super::runs::{Changing, Held};
+use super::runs::{AcquiredRun, PendingChange};
 use super::{InFlight, Micros};
 #[cfg(feature = "server")]
-use crate::share::run_map::Span;
+use crate::share::run_map::OffsetRun;
 use crate::types::Offset;
 
 /// A range of the records that one delivery has acquired. Acknowledgements and renewals refer to such ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct DeliveryRange {
     pub(crate) first: Offset,
     /// The last offset, inclusive.
     pub(crate) last: Offset,
     /// The number of records. It is less than the width of the range if the offsets have gaps.
     pub(crate) len: i64,
-    pub(crate) delivery: u64,
+    pub(crate) delivery_id: u64,
 }
 
 impl InFlight {
     /// Returns the runs of acquired records with their first offsets.
-    pub(in crate::share) fn held(&self) -> impl Iterator<Item = (Offset, Held)> + '_ {
-        self.held.iter()
+    pub(in crate::share) fn acquired_runs(&self) -> impl Iterator<Item = (Offset, AcquiredRun)> + '_ {
+        self.acquired.iter()
     }
 
     /// Returns when the record at `offset` was acquired, or `None` if it is not acquired.
-    pub(in crate::share) fn since(&self, offset: Offset) -> Option<Micros> {
-        self.held.find(offset).map(|(_, held)| held.since)
+    pub(in crate::share) fn acquired_at(&self, offset: Offset) -> Option<Micros> {
+        self.acquired.find(offset).map(|(_, acquired_runs)| acquired_runs.acquired_at)
     }
 
     /// Returns how many deliveries of acquired records count towards the delivery limit.
-    pub(in crate::share) fn attempts_of_held(&self, part: Part) -> i16 {
-        self.held.find(part.first).map_or(0, |(_, held)| self.attempts(part.first, part.last, held.count))
+    pub(in crate::share) fn attempts_of_acquired(&self, part: DeliveryRange) -> i16 {
+        self.acquired
+            .find(part.first)
+            .map_or(0, |(_, acquired_runs)| self.attempts(part.first, part.last, acquired_runs.delivery_count))
     }
 
     /// Returns the delivery and the key of an acquired record that a handler in this process is running.
-    pub(in crate::share) fn handler(&self, offset: Offset) -> Option<(Held, Option<u64>)> {
-        let (_, held) = self.held.find(offset).filter(|(_, held)| held.has_handler)?;
-        Some((held, self.keys.key_of(offset)))
+    pub(in crate::share) fn running_handler(&self, offset: Offset) -> Option<(AcquiredRun, Option<u64>)> {
+        let (_, acquired_runs) = self.acquired.find(offset).filter(|(_, acquired_runs)| acquired_runs.has_handler)?;
+        Some((acquired_runs, self.keys.key_of(offset)))
     }
 
     /// Returns whether all records in `part` are still acquired by its delivery and have no pending change.
-    pub(in crate::share) fn is_held(&self, part: Part) -> bool {
-        let from = self.held.find(part.first).map_or(part.first, |(first, _)| first);
-        let own = self.held.within(from, part.last);
-        let own = own.filter(|(_, held)| held.delivery == part.delivery && held.changing == Changing::Nothing);
-        let len = own.map(|(first, held)| held.last.min(part.last) - first.max(part.first) + 1).sum::<i64>();
+    pub(in crate::share) fn is_acquired(&self, part: DeliveryRange) -> bool {
+        let from = self.acquired.find(part.first).map_or(part.first, |(first, _)| first);
+        let runs_of_delivery = self.acquired.within(from, part.last);
+        let runs_of_delivery = runs_of_delivery.filter(|(_, acquired_runs)| {
+            acquired_runs.delivery_id == part.delivery_id && acquired_runs.pending_change == PendingChange::Nothing
+        });
+        let len = runs_of_delivery
+            .map(|(first, acquired_runs)| acquired_runs.last.min(part.last) - first.max(part.first) + 1)
+            .sum::<i64>();
         0 < len && len == part.len
     }
 
     /// Returns `part` without the records below the start offset, which may have been deleted since the delivery.
-    pub(in crate::share) fn rest_of(&self, part: Part) -> Part {
+    pub(in crate::share) fn trim_to_start(&self, part: DeliveryRange) -> DeliveryRange {
         let first = self.start();
         if first <= part.first {
             return part;
         }
-        let own = self.held.within(first, part.last).filter(|(_, held)| held.delivery == part.delivery);
-        Part { first, len: own.map(|(first, held)| held.last.min(part.last) - first + 1).sum(), ..part }
+        let runs_of_delivery = self
+            .acquired
+            .within(first, part.last)
+            .filter(|(_, acquired_runs)| acquired_runs.delivery_id == part.delivery_id);
+        DeliveryRange {
+            first,
+            len: runs_of_delivery.map(|(first, acquired_runs)| acquired_runs.last.min(part.last) - first + 1).sum(),
+            ..part
+        }
     }
 
     /// Returns the ranges that `member` has acquired, or those of all members for `None`. Ranges with a pending change
     /// are left out.
-    pub(in crate::share) fn held_by(&self, member: Option<u32>) -> Vec<Part> {
-        let held = self.held.iter().filter(|(_, held)| held.changing == Changing::Nothing);
-        let held = held.filter(|(_, held)| member.is_none_or(|member| held.member == member));
-        held.map(|(first, held)| part_of(first, held)).collect()
+    pub(in crate::share) fn acquired_by(&self, member: Option<u32>) -> Vec<DeliveryRange> {
+        let acquired_runs =
+            self.acquired.iter().filter(|(_, acquired_runs)| acquired_runs.pending_change == PendingChange::Nothing);
+        let acquired_runs =
+            acquired_runs.filter(|(_, acquired_runs)| member.is_none_or(|member| acquired_runs.member == member));
+        acquired_runs.map(|(first, acquired_runs)| delivery_range(first, acquired_runs)).collect()
     }
 
     /// Returns the ranges that `member` has acquired from `first` to `last`, inclusive.
     #[cfg(feature = "server")]
-    pub(in crate::share) fn held_within(
+    pub(in crate::share) fn acquired_within(
         &self,
         member: u32,
         first: Offset,
         last: Offset,
-    ) -> impl Iterator<Item = Part> + '_ {
-        let held = self.held.within(self.held.find(first).map_or(first, |(from, _)| from), last);
-        let own = held.filter(move |(_, held)| held.member == member && held.changing == Changing::Nothing);
-        own.map(move |(from, held)| part_of(from.max(first), held.up_to(held.last.min(last))))
+    ) -> impl Iterator<Item = DeliveryRange> + '_ {
+        let acquired_runs = self.acquired.within(self.acquired.find(first).map_or(first, |(from, _)| from), last);
+        let runs_of_delivery = acquired_runs.filter(move |(_, acquired_runs)| {
+            acquired_runs.member == member && acquired_runs.pending_change == PendingChange::Nothing
+        });
+        runs_of_delivery.map(move |(from, acquired_runs)| {
+            delivery_range(from.max(first), acquired_runs.with_last(acquired_runs.last.min(last)))
+        })
     }
 
     /// Sets the lock expiry of `part` to `until`. Returns false if the records are no longer acquired by its delivery.
-    pub(in crate::share) fn renew(&mut self, part: Part, until: Micros) -> bool {
-        if !self.is_held(part) {
+    pub(in crate::share) fn renew(&mut self, part: DeliveryRange, until: Micros) -> bool {
+        if !self.is_acquired(part) {
             return false;
         }
-        self.cut_held(part.first);
-        self.cut_held(part.last + 1);
-        for first in self.own(part) {
-            if let Some(held) = self.held.at(first) {
-                self.locks.remove(&(held.until, first));
-                held.until = until;
-                self.locks.insert((until, first));
+        self.split_acquired_at(part.first);
+        self.split_acquired_at(part.last + 1);
+        for first in self.runs_of_delivery(part) {
+            if let Some(acquired_runs) = self.acquired.get_mut(first) {
+                self.lock_expiries.remove(&(acquired_runs.lock_expiry, first));
+                acquired_runs.lock_expiry = until;
+                self.lock_expiries.insert((until, first));
             }
         }
         true
@@ -98,36 +117,38 @@ impl InFlight {
 
     /// Extends every acquisition lock by `by` microseconds.
     pub(in crate::share) fn extend_locks(&mut self, by: Micros) {
-        for (until, first) in std::mem::take(&mut self.locks) {
+        for (until, first) in std::mem::take(&mut self.lock_expiries) {
             let later = until.saturating_add(by);
-            if let Some(held) = self.held.at(first) {
-                held.until = later;
+            if let Some(acquired_runs) = self.acquired.get_mut(first) {
+                acquired_runs.lock_expiry = later;
             }
-            self.locks.insert((later, first));
+            self.lock_expiries.insert((later, first));
         }
     }
 
     /// Returns the ranges whose acquisition locks have expired.
-    pub(in crate::share) fn expired(&self, now: Micros) -> Vec<Part> {
-        let due = self.locks.iter().take_while(|(until, _)| *until <= now);
-        due.filter_map(|(_, first)| Some(part_of(*first, self.held.find(*first)?.1))).collect()
+    pub(in crate::share) fn expired(&self, now: Micros) -> Vec<DeliveryRange> {
+        let due = self.lock_expiries.iter().take_while(|(until, _)| *until <= now);
+        due.filter_map(|(_, first)| Some(delivery_range(*first, self.acquired.find(*first)?.1))).collect()
     }
 
     /// Returns the first offset of each run within `part` that its delivery owns.
-    pub(super) fn own(&self, part: Part) -> Vec<Offset> {
-        let runs = self.held.within(part.first, part.last);
-        runs.filter(|(_, held)| held.delivery == part.delivery).map(|(first, _)| first).collect()
+    pub(super) fn runs_of_delivery(&self, part: DeliveryRange) -> Vec<Offset> {
+        let runs = self.acquired.within(part.first, part.last);
+        runs.filter(|(_, acquired_runs)| acquired_runs.delivery_id == part.delivery_id)
+            .map(|(first, _)| first)
+            .collect()
     }
 
-    pub(super) fn cut_held(&mut self, at: Offset) {
-        if let Some((_, behind)) = self.held.cut(at)
-            && behind.changing == Changing::Nothing
+    pub(super) fn split_acquired_at(&mut self, offset: Offset) {
+        if let Some((_, tail)) = self.acquired.split_at(offset)
+            && tail.pending_change == PendingChange::Nothing
         {
-            self.locks.insert((behind.until, at));
+            self.lock_expiries.insert((tail.lock_expiry, offset));
         }
     }
 }
 
-fn part_of(first: Offset, held: Held) -> Part {
-    Part { first, last: held.last, len: held.last - first + 1, delivery: held.delivery }
+fn delivery_range(first: Offset, held: AcquiredRun) -> DeliveryRange {
+    DeliveryRange { first, last: held.last, len: held.last - first + 1, delivery_id: held.delivery_id }
 }

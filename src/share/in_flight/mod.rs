@@ -17,15 +17,15 @@ mod runs;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-pub(super) use self::change::{Change, Next};
+pub(super) use self::change::{NextState, StateChange};
 use self::key_order::KeyOrder;
-pub(crate) use self::locks::Part;
-pub(super) use self::plan::{Hold, Plan};
+pub(crate) use self::locks::DeliveryRange;
+pub(super) use self::plan::{LockRequest, ReadPlan};
 use self::ready::ReadyQueue;
-use self::runs::{Changing, Dead, Free, Held, Waiting};
-use super::run_map::{Span, Spans};
-use super::settings::rules::Rules;
-use super::state::annotations::Notes;
+use self::runs::{AcquiredRun, ArchivingRun, AvailableRun, DelayedRun, PendingChange};
+use super::run_map::{OffsetRun, RunMap};
+use super::settings::rules::GroupRules;
+use super::state::annotations::AnnotationMap;
 use crate::types::{Offset, Timestamp};
 
 /// Microseconds since the broker was opened.
@@ -51,23 +51,23 @@ pub(super) struct InFlight {
     log_end: Offset,
     /// Records that were released, or whose delivery a crash interrupted. They are delivered before retries and new
     /// records.
-    free: Spans<Free>,
+    available: RunMap<AvailableRun>,
     ready: ReadyQueue,
     /// Available records whose last delivery was interrupted by a crash that they may have caused.
-    suspects: Spans<Free>,
-    waiting: Spans<Waiting>,
+    poison_suspects: RunMap<AvailableRun>,
+    delayed: RunMap<DelayedRun>,
     /// Due time and first offset of each run in `delayed`, earliest first. It may also contain stale entries for
     /// removed runs.
-    times: BinaryHeap<Reverse<(Micros, Offset)>>,
-    held: Spans<Held>,
+    due_times: BinaryHeap<Reverse<(Micros, Offset)>>,
+    acquired: RunMap<AcquiredRun>,
     /// Lock expiry time and first offset of each acquired run that has no pending change.
-    locks: BTreeSet<(Micros, Offset)>,
-    dead: Spans<Dead>,
+    lock_expiries: BTreeSet<(Micros, Offset)>,
+    archiving: RunMap<ArchivingRun>,
     keys: KeyOrder,
-    notes: Notes,
+    annotations: AnnotationMap,
     /// The number of records that will be finished once the pending changes are written.
-    leaving: i64,
-    last_delivery: u64,
+    finishing_count: i64,
+    last_delivery_id: u64,
 }
 
 impl InFlight {
@@ -78,23 +78,29 @@ impl InFlight {
 
     /// Returns the share-partition start offset, which is the first unfinished offset.
     pub(super) fn start(&self) -> Offset {
-        let [held, dead] = [self.held.first().map(|(first, _)| first), self.dead.first().map(|(first, _)| first)];
-        self.start_with(held, dead)
+        let [acquired, archiving] =
+            [self.acquired.first().map(|(first, _)| first), self.archiving.first().map(|(first, _)| first)];
+        self.start_with(acquired, archiving)
     }
 
     /// Returns the start offset as it will be once the pending changes are written.
-    pub(super) fn next_start(&self) -> Offset {
-        let held = self.held.iter().find(|(_, held)| held.changing != Changing::Goes).map(|(first, _)| first);
-        let dead = self.dead.iter().find(|(_, dead)| !dead.goes).map(|(first, _)| first);
-        self.start_with(held, dead)
+    pub(super) fn pending_start(&self) -> Offset {
+        let acquired = self
+            .acquired
+            .iter()
+            .find(|(_, acquired)| acquired.pending_change != PendingChange::Finishing)
+            .map(|(first, _)| first);
+        let archiving = self.archiving.iter().find(|(_, archiving)| !archiving.is_finishing).map(|(first, _)| first);
+        self.start_with(acquired, archiving)
     }
 
-    fn start_with(&self, held: Option<Offset>, dead: Option<Offset>) -> Offset {
-        let [free, suspect] = [&self.free, &self.suspects].map(|free| free.first().map(|(first, _)| first));
-        let waiting = self.waiting.first().map(|(first, _)| first);
+    fn start_with(&self, acquired: Option<Offset>, archiving: Option<Offset>) -> Offset {
+        let [available, suspect] =
+            [&self.available, &self.poison_suspects].map(|available| available.first().map(|(first, _)| first));
+        let delayed = self.delayed.first().map(|(first, _)| first);
         let ready = self.ready.runs().first().map(|(first, _)| first);
         let blocked = self.keys.blocked().first().map(|(first, _)| first);
-        let all = [held, dead, free, suspect, waiting, ready, blocked];
+        let all = [acquired, archiving, available, suspect, delayed, ready, blocked];
         all.into_iter().flatten().fold(self.end, Offset::min)
     }
 
@@ -104,29 +110,29 @@ impl InFlight {
 
     /// Returns the number of finished records between the start offset and the end offset.
     pub(super) fn done_count(&self) -> i64 {
-        self.end - self.start() - self.unfinished()
+        self.end - self.start() - self.unfinished_count()
     }
 
     /// Returns [`done_count`](InFlight::done_count) as it will be once the pending changes are written.
-    pub(super) fn next_done_count(&self) -> i64 {
-        self.end - self.next_start() - (self.unfinished() - self.leaving)
+    pub(super) fn pending_done_count(&self) -> i64 {
+        self.end - self.pending_start() - (self.unfinished_count() - self.finishing_count)
     }
 
-    fn unfinished(&self) -> i64 {
-        self.waiting_count() + self.held.len() + self.dead.len()
+    fn unfinished_count(&self) -> i64 {
+        self.waiting_count() + self.acquired.len() + self.archiving.len()
     }
 
     /// Returns the number of unfinished offsets below `log_end`, in constant time.
     pub(super) fn backlog(&self, log_end: Offset) -> i64 {
-        (log_end - self.end + self.unfinished()).max(0)
+        (log_end - self.end + self.unfinished_count()).max(0)
     }
 
-    pub(super) fn notes(&self) -> &Notes {
-        &self.notes
+    pub(super) fn annotations(&self) -> &AnnotationMap {
+        &self.annotations
     }
 
-    pub(super) fn notes_mut(&mut self) -> &mut Notes {
-        &mut self.notes
+    pub(super) fn annotations_mut(&mut self) -> &mut AnnotationMap {
+        &mut self.annotations
     }
 
     /// Records the current log end offset. Records that become runnable from now on are ordered after the new records
@@ -136,29 +142,33 @@ impl InFlight {
     }
 
     /// Returns whether so many records are waiting that no new records may be acquired. The limit bounds memory use.
-    pub(super) fn is_full(&self, rules: &Rules) -> bool {
-        let retries = usize::try_from(self.waiting.len() + self.ready.runs().len()).unwrap_or(usize::MAX);
-        rules.waiting_max <= retries || rules.waiting_max.max(BLOCKED_RUNS_MAX) <= self.keys.run_count()
+    pub(super) fn is_full(&self, rules: &GroupRules) -> bool {
+        let retries = usize::try_from(self.delayed.len() + self.ready.runs().len()).unwrap_or(usize::MAX);
+        rules.max_waiting_records <= retries || rules.max_waiting_records.max(BLOCKED_RUNS_MAX) <= self.keys.run_count()
     }
 
     /// Returns the number of acquired records.
-    pub(super) fn held_count(&self) -> i64 {
-        self.held.len()
+    pub(super) fn acquired_count(&self) -> i64 {
+        self.acquired.len()
     }
 
     /// Returns the number of available records whose last delivery has no recorded end in the state log.
-    pub(super) fn cut_count(&self) -> i64 {
-        self.free.iter().filter(|(_, free)| free.was_cut).map(|(first, free)| free.last - first + 1).sum()
+    pub(super) fn interrupted_count(&self) -> i64 {
+        self.available
+            .iter()
+            .filter(|(_, available)| available.was_interrupted)
+            .map(|(first, available)| available.last - first + 1)
+            .sum()
     }
 
     /// Returns the number of delayed, key-blocked and available records below the end offset.
     pub(super) fn waiting_count(&self) -> i64 {
-        let runnable = self.free.len() + self.suspects.len() + self.ready.runs().len();
-        runnable + self.waiting.len() + self.keys.blocked().len()
+        let runnable = self.available.len() + self.poison_suspects.len() + self.ready.runs().len();
+        runnable + self.delayed.len() + self.keys.blocked().len()
     }
 
-    pub(super) fn dead_count(&self) -> i64 {
-        self.dead.len()
+    pub(super) fn archiving_count(&self) -> i64 {
+        self.archiving.len()
     }
 
     /// Returns whether the record at `offset` is finished.
@@ -169,26 +179,30 @@ impl InFlight {
     /// Returns the runs that [`waiting_count`](InFlight::waiting_count) counts: first and last offset, due time, and delivery
     /// count. The due time is 0 if a run is runnable, and `None` if its key blocks it.
     pub(super) fn waiting_runs(&self) -> impl Iterator<Item = (Offset, Offset, Option<Micros>, i16)> + '_ {
-        let free = self.free.iter().chain(self.suspects.iter()).map(|(first, run)| (first, run.last, run.count));
-        let ready = self.ready.runs().iter().map(|(first, run)| (first, run.last, run.count));
-        let runnable = free.chain(ready).map(|(first, last, count)| (first, last, Some(0), count));
-        let by_time = self.waiting.iter().map(|(first, run)| (first, run.last, Some(run.until), run.count));
-        let blocked = self.keys.blocked().iter().map(|(first, run)| (first, run.last, None, run.count));
+        let available = self
+            .available
+            .iter()
+            .chain(self.poison_suspects.iter())
+            .map(|(first, run)| (first, run.last, run.delivery_count));
+        let ready = self.ready.runs().iter().map(|(first, run)| (first, run.last, run.delivery_count));
+        let runnable = available.chain(ready).map(|(first, last, count)| (first, last, Some(0), count));
+        let by_time = self.delayed.iter().map(|(first, run)| (first, run.last, Some(run.until), run.delivery_count));
+        let blocked = self.keys.blocked().iter().map(|(first, run)| (first, run.last, None, run.delivery_count));
         runnable.chain(by_time).chain(blocked)
     }
 
     /// Returns the runs whose dead letters are being written: first and last offset, and delivery count.
     pub(super) fn archiving_runs(&self) -> impl Iterator<Item = (Offset, Offset, i16)> + '_ {
-        self.dead.iter().map(|(first, dead)| (first, dead.last, dead.count))
+        self.archiving.iter().map(|(first, archiving)| (first, archiving.last, archiving.delivery_count))
     }
 
     /// Drops the annotations of finished records and unblocks their keys. Returns whether a record has become runnable.
     fn finish(&mut self, first: Offset, last: Offset) -> bool {
-        self.notes.forget(first, last);
+        self.annotations.remove_range(first, last);
         if self.keys.is_idle() {
             return false;
         }
-        let mut heads = self.keys.end_within(first, last);
+        let mut heads = self.keys.finish_heads_within(first, last);
         heads.sort_unstable();
         for (offset, count) in &heads {
             self.ready.push_successor(*offset, *count, self.log_end);
@@ -200,68 +214,80 @@ impl InFlight {
     /// blocked.
     pub(super) fn mark_done(&mut self, first: Offset, last: Offset) {
         if self.end < first {
-            self.free.insert(self.end, Free { last: first - 1, count: 0, was_cut: false });
+            self.available
+                .insert(self.end, AvailableRun { last: first - 1, delivery_count: 0, was_interrupted: false });
         }
         self.remove_waiting(first, last);
         self.end = self.end.max(last + 1);
     }
 
     /// Returns the delivery count of a delayed or available record.
-    fn count_of_waiting(&self, offset: Offset) -> Option<i16> {
-        let free = self.free.find(offset).or_else(|| self.suspects.find(offset)).map(|(_, free)| free.count);
-        free.or_else(|| self.ready.runs().find(offset).map(|(_, ready)| ready.count))
-            .or_else(|| self.waiting.find(offset).map(|(_, waiting)| waiting.count))
+    fn waiting_delivery_count(&self, offset: Offset) -> Option<i16> {
+        let available = self
+            .available
+            .find(offset)
+            .or_else(|| self.poison_suspects.find(offset))
+            .map(|(_, available)| available.delivery_count);
+        available
+            .or_else(|| self.ready.runs().find(offset).map(|(_, ready)| ready.delivery_count))
+            .or_else(|| self.delayed.find(offset).map(|(_, delayed)| delayed.delivery_count))
     }
 
     /// Removes the delayed and the available records in a range of offsets.
     fn remove_waiting(&mut self, first: Offset, last: Offset) {
-        self.free.take(first, last);
-        self.suspects.take(first, last);
-        self.ready.take(first, last);
-        self.cut_waiting(first);
-        self.cut_waiting(last + 1);
-        self.waiting.take(first, last);
-        while self.times.peek().is_some_and(|Reverse((until, first))| !self.waits_until(*first, *until)) {
-            self.times.pop();
+        self.available.remove_range(first, last);
+        self.poison_suspects.remove_range(first, last);
+        self.ready.remove_range(first, last);
+        self.split_delayed_at(first);
+        self.split_delayed_at(last + 1);
+        self.delayed.remove_range(first, last);
+        while self.due_times.peek().is_some_and(|Reverse((until, first))| !self.is_delayed_until(*first, *until)) {
+            self.due_times.pop();
         }
     }
 
-    fn waits_until(&self, first: Offset, until: Micros) -> bool {
-        self.waiting.find(first).is_some_and(|(at, waiting)| (at, waiting.until) == (first, until))
+    fn is_delayed_until(&self, first: Offset, until: Micros) -> bool {
+        self.delayed.find(first).is_some_and(|(at, delayed)| (at, delayed.until) == (first, until))
     }
 
     /// Ends the wait of a record that was [deferred](InFlight::defer) until `until`.
     pub(super) fn end_deferral(&mut self, offset: Offset, until: Micros) -> bool {
-        let deferred = self.waits_until(offset, until).then(|| self.waiting.remove(offset)).flatten();
+        let deferred = self.is_delayed_until(offset, until).then(|| self.delayed.remove(offset)).flatten();
         deferred
-            .map(|run| self.free.insert(offset, Free { last: run.last, count: run.count, was_cut: false }))
+            .map(|run| {
+                self.available.insert(
+                    offset,
+                    AvailableRun { last: run.last, delivery_count: run.delivery_count, was_interrupted: false },
+                )
+            })
             .is_some()
     }
 
-    fn wait(&mut self, first: Offset, waiting: Waiting) {
-        self.times.push(Reverse((waiting.until, first)));
-        self.waiting.insert(first, waiting);
+    fn insert_delayed(&mut self, first: Offset, delayed: DelayedRun) {
+        self.due_times.push(Reverse((delayed.until, first)));
+        self.delayed.insert(first, delayed);
     }
 
     /// Queues the retries that are due, and returns whether there were any.
-    pub(super) fn free_due(&mut self, now: ClockReading) -> bool {
-        let mut frees = false;
-        while let Some(Reverse((until, first))) = self.times.peek().copied().filter(|due| due.0.0 <= now.monotonic) {
-            self.times.pop();
-            if self.waits_until(first, until)
-                && let Some(waiting) = self.waiting.remove(first)
+    pub(super) fn queue_due_retries(&mut self, now: ClockReading) -> bool {
+        let mut has_available = false;
+        while let Some(Reverse((until, first))) = self.due_times.peek().copied().filter(|due| due.0.0 <= now.monotonic)
+        {
+            self.due_times.pop();
+            if self.is_delayed_until(first, until)
+                && let Some(delayed) = self.delayed.remove(first)
             {
                 let since = now.wall.saturating_sub_unsigned((now.monotonic - until) / 1000);
-                self.ready.push_retry(first, waiting.last, waiting.count, since, Some(self.log_end));
-                frees = true;
+                self.ready.push_retry(first, delayed.last, delayed.delivery_count, since, Some(self.log_end));
+                has_available = true;
             }
         }
-        frees
+        has_available
     }
 
     /// Returns when the next retry becomes due.
     pub(super) fn next_retry(&self) -> Option<Micros> {
-        self.times.peek().map(|Reverse((until, _))| *until)
+        self.due_times.peek().map(|Reverse((until, _))| *until)
     }
 
     /// Returns whether a retry is due and waits for a worker.
@@ -271,58 +297,59 @@ impl InFlight {
 
     /// Returns when the next lock expires or the next retry becomes due.
     pub(super) fn next_due(&self) -> Option<Micros> {
-        self.locks.first().map(|(until, _)| *until).into_iter().chain(self.next_retry()).min()
+        self.lock_expiries.first().map(|(until, _)| *until).into_iter().chain(self.next_retry()).min()
     }
 
     /// Drops all records below `to`, which were deleted from the log. Returns how many of them were unfinished.
-    pub(super) fn raise(&mut self, to: Offset) -> i64 {
+    pub(super) fn advance_start(&mut self, to: Offset) -> i64 {
         if to <= self.start() {
             return 0;
         }
-        let lost = self.unfinished() + (to - self.end).max(0);
+        let lost = self.unfinished_count() + (to - self.end).max(0);
         self.remove_waiting(0, to - 1);
-        self.notes.forget(0, to - 1);
-        self.cut_held(to);
-        for (first, held) in self.held.take(0, to - 1) {
-            self.locks.remove(&(held.until, first));
-            self.leaving -= if held.changing == Changing::Goes { held.last - first + 1 } else { 0 };
+        self.annotations.remove_range(0, to - 1);
+        self.split_acquired_at(to);
+        for (first, acquired) in self.acquired.remove_range(0, to - 1) {
+            self.lock_expiries.remove(&(acquired.lock_expiry, first));
+            self.finishing_count -=
+                if acquired.pending_change == PendingChange::Finishing { acquired.last - first + 1 } else { 0 };
         }
-        for (first, dead) in self.dead.take(0, to - 1) {
-            self.leaving -= if dead.goes { dead.last - first + 1 } else { 0 };
+        for (first, archiving) in self.archiving.remove_range(0, to - 1) {
+            self.finishing_count -= if archiving.is_finishing { archiving.last - first + 1 } else { 0 };
         }
-        for (offset, count) in self.keys.raise(to) {
+        for (offset, count) in self.keys.advance_start(to) {
             self.ready.push_successor(offset, count, self.log_end);
         }
         self.end = self.end.max(to);
-        lost - self.unfinished()
+        lost - self.unfinished_count()
     }
 
-    fn cut_waiting(&mut self, at: Offset) {
-        if let Some((_, behind)) = self.waiting.cut(at) {
-            self.times.push(Reverse((behind.until, at)));
+    fn split_delayed_at(&mut self, offset: Offset) {
+        if let Some((_, tail)) = self.delayed.split_at(offset) {
+            self.due_times.push(Reverse((tail.until, offset)));
         }
     }
 
     /// Returns the first and last offset of the first run of unfinished records at or after `from`.
     pub(super) fn unfinished_from(&self, from: Offset) -> Option<(Offset, Offset)> {
-        fn next<T: Span>(runs: &Spans<T>, from: Offset) -> Option<(Offset, Offset)> {
+        fn next<T: OffsetRun>(runs: &RunMap<T>, from: Offset) -> Option<(Offset, Offset)> {
             runs.next_from(from).map(|(first, run)| (first, run.last()))
         }
-        let runnable = [next(&self.free, from), next(&self.suspects, from), next(self.ready.runs(), from)];
-        let waiting = [next(&self.waiting, from), next(self.keys.blocked(), from)];
-        let all = runnable.into_iter().chain(waiting).chain([next(&self.held, from), next(&self.dead, from)]);
+        let runnable = [next(&self.available, from), next(&self.poison_suspects, from), next(self.ready.runs(), from)];
+        let delayed = [next(&self.delayed, from), next(self.keys.blocked(), from)];
+        let all = runnable.into_iter().chain(delayed).chain([next(&self.acquired, from), next(&self.archiving, from)]);
         let next = all.flatten().min();
         next.map(|(first, last)| (first.max(from), last))
     }
 
     /// Registers the key of an unfinished record. If its key already has a head, the record is blocked, unless it is
     /// acquired or archiving.
-    pub(super) fn claim(&mut self, offset: Offset, key: u64) {
-        if self.held.find(offset).is_some() || self.dead.find(offset).is_some() {
-            self.keys.lead(key, offset);
+    pub(super) fn register_key(&mut self, offset: Offset, key: u64) {
+        if self.acquired.find(offset).is_some() || self.archiving.find(offset).is_some() {
+            self.keys.set_head_if_absent(key, offset);
             return;
         }
-        if self.count_of_waiting(offset).is_some_and(|count| !self.keys.begin(key, offset, count)) {
+        if self.waiting_delivery_count(offset).is_some_and(|count| !self.keys.admit_or_block(key, offset, count)) {
             self.remove_waiting(offset, offset);
         }
     }

@@ -10,40 +10,40 @@
 
 use std::collections::VecDeque;
 
-use crate::share::run_map::{Span, Spans};
+use crate::share::run_map::{OffsetRun, RunMap};
 use crate::types::{Offset, Timestamp};
 
 /// Consecutive records that became runnable together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Ready {
+pub(super) struct ReadyRun {
     pub(super) last: Offset,
     /// The delivery count so far.
-    pub(super) count: i16,
+    pub(super) delivery_count: i16,
     /// When a retry became due, by the wall clock. It is 0 for a successor.
-    pub(super) since: Timestamp,
-    ticket: u64,
+    pub(super) due_at: Timestamp,
+    sequence: u64,
 }
 
-impl Span for Ready {
+impl OffsetRun for ReadyRun {
     fn last(&self) -> Offset {
         self.last
     }
 
-    fn up_to(self, last: Offset) -> Self {
-        Ready { last, ..self }
+    fn with_last(self, last: Offset) -> Self {
+        ReadyRun { last, ..self }
     }
 
-    fn joins(&self, _: &Self) -> bool {
+    fn can_merge(&self, _: &Self) -> bool {
         false // each run has its own queue entry
     }
 }
 
 /// The position of a run in the delivery order.
 #[derive(Clone, Copy, Debug)]
-struct Entry {
+struct ReadyEntry {
     first: Offset,
     last: Offset,
-    ticket: u64,
+    sequence: u64,
     /// The log end offset when the run became runnable. `None` for a retry that became due while the broker was closed,
     /// until the offset is looked up by timestamp.
     log_end: Option<Offset>,
@@ -53,24 +53,24 @@ struct Entry {
 /// run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadyQueue {
-    runs: Spans<Ready>,
-    retries: VecDeque<Entry>,
-    successors: VecDeque<Entry>,
-    last_ticket: u64,
+    runs: RunMap<ReadyRun>,
+    retries: VecDeque<ReadyEntry>,
+    successors: VecDeque<ReadyEntry>,
+    last_sequence: u64,
     /// Whether a successor (a record whose key was unblocked) was delivered since the last new record.
     yields_to_new: bool,
 }
 
 /// The records to deliver next.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Choice {
-    Ready(Offset, Ready),
+pub(super) enum NextRecords {
+    ReadyRun(Offset, ReadyRun),
     /// New records below this offset.
     NewBelow(Offset),
 }
 
 impl ReadyQueue {
-    pub(super) fn runs(&self) -> &Spans<Ready> {
+    pub(super) fn runs(&self) -> &RunMap<ReadyRun> {
         &self.runs
     }
 
@@ -95,29 +95,29 @@ impl ReadyQueue {
         self.successors.push_back(entry);
     }
 
-    fn insert(&mut self, first: Offset, last: Offset, count: i16, since: i64, log_end: Option<Offset>) -> Entry {
-        self.last_ticket += 1;
-        self.runs.insert(first, Ready { last, count, since, ticket: self.last_ticket });
-        Entry { first, last, ticket: self.last_ticket, log_end }
+    fn insert(&mut self, first: Offset, last: Offset, count: i16, since: i64, log_end: Option<Offset>) -> ReadyEntry {
+        self.last_sequence += 1;
+        self.runs.insert(first, ReadyRun { last, delivery_count: count, due_at: since, sequence: self.last_sequence });
+        ReadyEntry { first, last, sequence: self.last_sequence, log_end }
     }
 
     /// Chooses between the queue and new records. `next_new` is the first new offset, or `None` if none may be taken.
-    pub(super) fn choose(&self, next_new: Option<Offset>) -> Option<Choice> {
-        let older_new = |entry: &Entry| entry.log_end.filter(|end| next_new.is_some_and(|next| next < *end));
+    pub(super) fn choose(&self, next_new: Option<Offset>) -> Option<NextRecords> {
+        let older_new = |entry: &ReadyEntry| entry.log_end.filter(|end| next_new.is_some_and(|next| next < *end));
         let retry = self.retries.front().filter(|retry| older_new(retry).is_none());
         let entry = match (retry, self.successors.front()) {
-            (Some(retry), Some(successor)) if retry.ticket < successor.ticket => retry,
+            (Some(retry), Some(successor)) if retry.sequence < successor.sequence => retry,
             (Some(retry), None) => retry,
             (_, Some(successor)) => match older_new(successor).filter(|_| self.yields_to_new) {
-                Some(end) => return Some(Choice::NewBelow(end)),
+                Some(end) => return Some(NextRecords::NewBelow(end)),
                 None => successor,
             },
             (None, None) => {
                 let end = self.retries.front().and_then(older_new).unwrap_or(Offset::MAX);
-                return next_new.map(|_| Choice::NewBelow(end));
+                return next_new.map(|_| NextRecords::NewBelow(end));
             }
         };
-        first_run(&self.runs, entry).map(|(first, run)| Choice::Ready(first, run))
+        first_run(&self.runs, entry).map(|(first, run)| NextRecords::ReadyRun(first, run))
     }
 
     /// Records whether the latest delivery was a successor (an unblocked record) or a new record.
@@ -126,21 +126,21 @@ impl ReadyQueue {
     }
 
     /// Returns the due time of the first retry, if the end of the log at that time is unknown.
-    pub(super) fn unplaced_retry(&self) -> Option<Timestamp> {
+    pub(super) fn retry_needing_lookup(&self) -> Option<Timestamp> {
         let entry = self.retries.front().filter(|entry| entry.log_end.is_none())?;
-        first_run(&self.runs, entry).map(|(_, run)| run.since)
+        first_run(&self.runs, entry).map(|(_, run)| run.due_at)
     }
 
-    /// Sets the log end offset at the time that [`unplaced_retry`](ReadyQueue::unplaced_retry) returned.
-    pub(super) fn place_retry(&mut self, log_end: Offset) {
+    /// Sets the log end offset at the time that [`retry_needing_lookup`](ReadyQueue::retry_needing_lookup) returned.
+    pub(super) fn set_retry_log_end(&mut self, log_end: Offset) {
         if let Some(entry) = self.retries.front_mut() {
             entry.log_end.get_or_insert(log_end);
         }
     }
 
     /// Removes the records in a range of offsets.
-    pub(super) fn take(&mut self, first: Offset, last: Offset) {
-        if self.runs.take(first, last).is_empty() {
+    pub(super) fn remove_range(&mut self, first: Offset, last: Offset) {
+        if self.runs.remove_range(first, last).is_empty() {
             return;
         }
         for entries in [&mut self.retries, &mut self.successors] {
@@ -151,6 +151,6 @@ impl ReadyQueue {
     }
 }
 
-fn first_run(runs: &Spans<Ready>, entry: &Entry) -> Option<(Offset, Ready)> {
-    runs.within(entry.first, entry.last).find(|(_, run)| run.ticket == entry.ticket)
+fn first_run(runs: &RunMap<ReadyRun>, entry: &ReadyEntry) -> Option<(Offset, ReadyRun)> {
+    runs.within(entry.first, entry.last).find(|(_, run)| run.sequence == entry.sequence)
 }

@@ -1,114 +1,115 @@
 //! The states of unfinished records. Each value describes a run of consecutive records in the same state.
 
 use super::Micros;
-use crate::share::run_map::Span;
+use crate::share::run_map::OffsetRun;
 use crate::types::Offset;
 
 /// A run of records that any member may acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Free {
+pub(super) struct AvailableRun {
     pub(super) last: Offset,
-    pub(super) count: i16,
+    pub(super) delivery_count: i16,
     /// Whether a crash interrupted the last delivery.
-    pub(super) was_cut: bool,
+    pub(super) was_interrupted: bool,
 }
 
 /// A run of records that become available at a later time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Waiting {
+pub(super) struct DelayedRun {
     pub(super) last: Offset,
     pub(super) until: Micros,
-    pub(super) count: i16,
+    pub(super) delivery_count: i16,
 }
 
 /// A run of acquired records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::share) struct Held {
+pub(in crate::share) struct AcquiredRun {
     pub(in crate::share) last: Offset,
-    pub(in crate::share) delivery: u64,
-    pub(in crate::share) since: Micros,
-    pub(in crate::share) until: Micros,
+    pub(in crate::share) delivery_id: u64,
+    pub(in crate::share) acquired_at: Micros,
+    pub(in crate::share) lock_expiry: Micros,
     pub(in crate::share) member: u32,
-    pub(in crate::share) count: i16,
-    pub(super) is_suspect: bool,
+    pub(in crate::share) delivery_count: i16,
+    pub(super) is_poison_suspect: bool,
     /// Whether a handler in this process is running the record.
     pub(super) has_handler: bool,
-    pub(super) changing: Changing,
+    pub(super) pending_change: PendingChange,
 }
 
 /// The change to an acquired run that is being written to the state log, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Changing {
+pub(super) enum PendingChange {
     Nothing,
     /// The change finishes the records.
-    Goes,
+    Finishing,
     /// The change leaves the records unfinished.
-    Stays,
+    Updating,
 }
 
 /// A run of records that wait to be written to the dead-letter topic and archived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Dead {
+pub(super) struct ArchivingRun {
     pub(super) last: Offset,
-    pub(super) count: i16,
+    pub(super) delivery_count: i16,
     /// Whether the dead letters are durable, although the state log does not record that yet.
-    pub(super) is_sent: bool,
+    pub(super) is_dead_letter_written: bool,
     /// Whether the change that archives the records is being written.
-    pub(super) goes: bool,
+    pub(super) is_finishing: bool,
 }
 
-impl Span for Free {
+impl OffsetRun for AvailableRun {
     fn last(&self) -> Offset {
         self.last
     }
 
-    fn up_to(self, last: Offset) -> Self {
-        Free { last, ..self }
+    fn with_last(self, last: Offset) -> Self {
+        AvailableRun { last, ..self }
     }
 
-    fn joins(&self, other: &Self) -> bool {
-        (self.count, self.was_cut) == (other.count, other.was_cut)
+    fn can_merge(&self, other: &Self) -> bool {
+        (self.delivery_count, self.was_interrupted) == (other.delivery_count, other.was_interrupted)
     }
 }
 
-impl Span for Waiting {
+impl OffsetRun for DelayedRun {
     fn last(&self) -> Offset {
         self.last
     }
 
-    fn up_to(self, last: Offset) -> Self {
-        Waiting { last, ..self }
+    fn with_last(self, last: Offset) -> Self {
+        DelayedRun { last, ..self }
     }
 
-    fn joins(&self, _: &Self) -> bool {
+    fn can_merge(&self, _: &Self) -> bool {
         false // each run has its own entry in `due_times`
     }
 }
 
-impl Span for Held {
+impl OffsetRun for AcquiredRun {
     fn last(&self) -> Offset {
         self.last
     }
 
-    fn up_to(self, last: Offset) -> Self {
-        Held { last, ..self }
+    fn with_last(self, last: Offset) -> Self {
+        AcquiredRun { last, ..self }
     }
 
-    fn joins(&self, _: &Self) -> bool {
+    fn can_merge(&self, _: &Self) -> bool {
         false // each run has its own lock
     }
 }
 
-impl Span for Dead {
+impl OffsetRun for ArchivingRun {
     fn last(&self) -> Offset {
         self.last
     }
 
-    fn up_to(self, last: Offset) -> Self {
-        Dead { last, ..self }
+    fn with_last(self, last: Offset) -> Self {
+        ArchivingRun { last, ..self }
     }
 
-    fn joins(&self, other: &Self) -> bool {
-        (self.count, self.is_sent, self.goes) == (other.count, other.is_sent, other.goes)
+    fn can_merge(&self, other: &Self) -> bool {
+        (self.delivery_count, self.is_dead_letter_written, self.is_finishing)
+            == (other.delivery_count, other.is_dead_letter_written, other.is_finishing)
     }
 }

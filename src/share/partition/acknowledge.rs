@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use super::{Round, SharePartition, ShareState, micros};
+use super::{SharePartition, SharePartitionState, WriteRound, micros};
 use crate::error::Result;
-use crate::share::in_flight::{Change, ClockReading, Micros, Next, Part};
-use crate::share::settings::rules::Rules;
+use crate::share::in_flight::{ClockReading, DeliveryRange, Micros, NextState, StateChange};
+use crate::share::settings::rules::GroupRules;
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
 /// A member's acknowledgement of acquired records.
 #[derive(Clone, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum AckAction {
     Accept,
     /// Redeliver immediately, or archive the record if it has reached the delivery limit.
     Release,
@@ -21,7 +21,7 @@ pub(crate) enum Verdict {
     Postpone(Duration),
     /// Redeliver immediately, at the record's previous position. The delivery does not count towards the delivery
     /// limit.
-    GiveBack,
+    ReleaseUncounted,
     Reject(String),
 }
 
@@ -32,143 +32,159 @@ impl SharePartition {
     /// # Errors
     ///
     /// `InvalidRecordState` if a record is no longer acquired by its delivery, `UnknownTopicOrPartition`, `Closed`.
-    pub(crate) fn end(&self, verdicts: Vec<(Part, Verdict)>) -> Result<Option<Arc<Round>>> {
-        self.end_locked(&mut *self.usable()?, verdicts)
+    pub(crate) fn end_deliveries(&self, actions: Vec<(DeliveryRange, AckAction)>) -> Result<Option<Arc<WriteRound>>> {
+        self.end_deliveries_locked(&mut *self.lock_open_state()?, actions)
     }
 
-    /// Ends delivery number `count` of a single record, like [`end`](SharePartition::end).
+    /// Ends delivery number `count` of a single record, like [`end_deliveries`](SharePartition::end_deliveries).
     ///
     /// If the lock has expired, a handler's `Accept` still finishes the record, unless it has been redelivered or
     /// archived since.
-    pub(crate) fn end_one(&self, part: Part, count: i16, verdict: Verdict) -> Result<Option<Arc<Round>>> {
-        let mut state = self.usable()?;
-        if !state.in_flight.is_held(part) {
+    pub(crate) fn end_single_delivery(
+        &self,
+        part: DeliveryRange,
+        count: i16,
+        action: AckAction,
+    ) -> Result<Option<Arc<WriteRound>>> {
+        let mut state = self.lock_open_state()?;
+        if !state.in_flight.is_acquired(part) {
             drop(state);
-            let _ = self.write_rest(); // the lock expiry may still be a pending change
-            state = self.usable()?;
-            if matches!(verdict, Verdict::Accept) && state.overruns.contains(part.delivery) {
-                state.in_flight.reclaim(part, count, self.now());
+            let _ = self.write_pending(); // the lock expiry may still be a pending change
+            state = self.lock_open_state()?;
+            if matches!(action, AckAction::Accept) && state.overruns.contains(part.delivery_id) {
+                state.in_flight.reacquire_expired(part, count, self.now());
             }
         }
-        let deferred = state.overruns.remove(part.delivery);
-        let frees = deferred.is_some_and(|(offset, until)| state.in_flight.end_deferral(offset, until));
-        let outcome = self.end_locked(&mut state, vec![(part, verdict)]);
+        let deferred = state.overruns.remove(part.delivery_id);
+        let needs_wake = deferred.is_some_and(|(offset, until)| state.in_flight.end_deferral(offset, until));
+        let outcome = self.end_deliveries_locked(&mut state, vec![(part, action)]);
         drop(state);
-        if frees {
-            self.group.tell_free();
+        if needs_wake {
+            self.group.notify_available();
         }
         outcome
     }
 
-    fn end_locked(&self, state: &mut ShareState, verdicts: Vec<(Part, Verdict)>) -> Result<Option<Arc<Round>>> {
+    fn end_deliveries_locked(
+        &self,
+        state: &mut SharePartitionState,
+        actions: Vec<(DeliveryRange, AckAction)>,
+    ) -> Result<Option<Arc<WriteRound>>> {
         let rules = self.group.rules();
         let start = state.in_flight.start();
-        let verdicts = verdicts.into_iter().filter(|(part, _)| start <= part.last);
-        let verdicts: Vec<_> = verdicts.map(|(part, verdict)| (state.in_flight.rest_of(part), verdict)).collect();
-        if let Some((part, _)) = verdicts.iter().find(|(part, _)| !state.in_flight.is_held(*part)) {
-            return Err(self.not_held(part.first));
+        let actions = actions.into_iter().filter(|(part, _)| start <= part.last);
+        let actions: Vec<_> = actions.map(|(part, action)| (state.in_flight.trim_to_start(part), action)).collect();
+        if let Some((part, _)) = actions.iter().find(|(part, _)| !state.in_flight.is_acquired(*part)) {
+            return Err(self.not_acquired_error(part.first));
         }
-        if verdicts.is_empty() {
+        if actions.is_empty() {
             return Ok(None);
         }
-        let now = self.group.shared.read_clocks();
-        state.seen = now.monotonic;
-        for (part, verdict) in verdicts {
-            self.mark(state, part, verdict, rules.as_deref(), now);
+        let now = self.group.context.read_clocks();
+        state.last_activity = now.monotonic;
+        for (part, action) in actions {
+            self.mark_delivery_ended(state, part, action, rules.as_deref(), now);
         }
         Ok(Some(Arc::clone(&state.round)))
     }
 
-    fn mark(&self, state: &mut ShareState, part: Part, verdict: Verdict, rules: Option<&Rules>, now: ClockReading) {
+    fn mark_delivery_ended(
+        &self,
+        state: &mut SharePartitionState,
+        part: DeliveryRange,
+        action: AckAction,
+        rules: Option<&GroupRules>,
+        now: ClockReading,
+    ) {
         let len = u64::try_from(part.len).unwrap_or(0);
-        let given_up = rules.map_or(Next::Archived, Rules::given_up);
-        let since = state.in_flight.since(part.first).unwrap_or(now.monotonic);
-        state.counts.in_hand =
-            state.counts.in_hand.saturating_add(now.monotonic.saturating_sub(since).saturating_mul(len));
-        let attempts = state.in_flight.attempts_of_held(part);
-        let is_out = rules.is_some_and(|rules| rules.delivery_limit <= attempts);
+        let rejected_state = rules.map_or(NextState::Archived, GroupRules::rejected_state);
+        let since = state.in_flight.acquired_at(part.first).unwrap_or(now.monotonic);
+        state.counters.processing_time =
+            state.counters.processing_time.saturating_add(now.monotonic.saturating_sub(since).saturating_mul(len));
+        let attempts = state.in_flight.attempts_of_acquired(part);
+        let is_exhausted = rules.is_some_and(|rules| rules.delivery_limit <= attempts);
         let mut reason = None;
-        let change = match verdict {
-            Verdict::Accept => {
-                state.counts.accepted += len;
-                state.in_flight.end_delivery(part, |_| Next::Accepted)
+        let change = match action {
+            AckAction::Accept => {
+                state.counters.accepted += len;
+                state.in_flight.end_delivery(part, |_| NextState::Accepted)
             }
-            Verdict::Release => {
-                state.counts.released += len;
+            AckAction::Release => {
+                state.counters.released += len;
                 reason = Some("the consumer released it".to_owned());
-                state.in_flight.end_delivery(part, |_| if is_out { given_up } else { Next::Free })
+                state.in_flight.end_delivery(part, |_| if is_exhausted { rejected_state } else { NextState::Available })
             }
-            Verdict::Fail(why) => {
-                state.counts.released += len;
-                reason = Some(why);
+            AckAction::Fail(message) => {
+                state.counters.released += len;
+                reason = Some(message);
                 state.in_flight.end_delivery(part, |_| {
-                    let seed = part.first.cast_unsigned() ^ part.delivery.rotate_left(32);
-                    let wait = rules.map_or(Duration::ZERO, |rules| rules.wait_after(attempts, seed));
-                    if is_out { given_up } else { waits(wait, true, now) }
+                    let seed = part.first.cast_unsigned() ^ part.delivery_id.rotate_left(32);
+                    let wait = rules.map_or(Duration::ZERO, |rules| rules.retry_backoff(attempts, seed));
+                    if is_exhausted { rejected_state } else { delayed_state(wait, true, now) }
                 })
             }
-            Verdict::Postpone(delay) => {
-                state.counts.released += len;
-                state.in_flight.end_delivery(part, |_| waits(delay, false, now))
+            AckAction::Postpone(delay) => {
+                state.counters.released += len;
+                state.in_flight.end_delivery(part, |_| delayed_state(delay, false, now))
             }
-            Verdict::GiveBack => {
-                state.counts.released += len;
-                state.in_flight.end_delivery(part, |_| Next::GivenBack)
+            AckAction::ReleaseUncounted => {
+                state.counters.released += len;
+                state.in_flight.end_delivery(part, |_| NextState::AvailableUncounted)
             }
-            Verdict::Reject(why) => {
-                state.counts.rejected += len;
-                reason = Some(why);
-                state.in_flight.end_delivery(part, |_| given_up)
+            AckAction::Reject(message) => {
+                state.counters.rejected += len;
+                reason = Some(message);
+                state.in_flight.end_delivery(part, |_| rejected_state)
             }
         };
-        let is_over = matches!(change, Some(Change::Ended { next, .. }) if next.is_end());
-        if let Some(reason) = reason.filter(|_| !is_over) {
-            state.in_flight.notes_mut().set_reason(part.first, part.last, &reason);
+        let is_finished = matches!(change, Some(StateChange::DeliveryEnded { next, .. }) if next.is_finished());
+        if let Some(reason) = reason.filter(|_| !is_finished) {
+            state.in_flight.annotations_mut().set_reason(part.first, part.last, &reason);
         }
         state.changes.extend(change);
     }
 
     /// Renews the acquisition locks of `part`, so that they expire `lock` from now.
-    pub(crate) fn renew(&self, part: Part, lock: Duration) -> Result<()> {
+    pub(crate) fn renew(&self, part: DeliveryRange, lock: Duration) -> Result<()> {
         if self.group.rules().is_some_and(|rules| !rules.allows_renewal) {
-            return Err(self.not_held(part.first));
+            return Err(self.not_acquired_error(part.first));
         }
-        let mut state = self.usable()?;
-        state.seen = self.now();
-        let until = state.seen.saturating_add(micros(lock));
+        let mut state = self.lock_open_state()?;
+        state.last_activity = self.now();
+        let until = state.last_activity.saturating_add(micros(lock));
         if !state.in_flight.renew(part, until) && self.partition.log_start()? <= part.last {
-            return Err(self.not_held(part.first)); // also if another delivery has finished it
+            return Err(self.not_acquired_error(part.first)); // also if another delivery has finished it
         }
-        self.call_timer(&state); // the new lock may expire earlier than the old one
+        self.schedule_timer(&state); // the new lock may expire earlier than the old one
         Ok(())
     }
 
     /// Releases the records that `member` has acquired, or those of all members for `None`, and returns their number.
     /// With `counts_as_attempt`, the deliveries count towards the delivery limit.
-    pub(crate) fn give_back(&self, member: Option<u32>, counts: bool) -> Result<u64> {
-        let _ = self.write_rest(); // complete the acquisitions that are still pending
+    pub(crate) fn release_all(&self, member: Option<u32>, counts_as_attempt: bool) -> Result<u64> {
+        let _ = self.write_pending(); // complete the acquisitions that are still pending
         let (round, len) = {
-            let mut state = self.usable()?;
-            let held = state.in_flight.held_by(member);
+            let mut state = self.lock_open_state()?;
+            let held = state.in_flight.acquired_by(member);
             if held.is_empty() {
                 return Ok(0);
             }
-            let now = self.group.shared.read_clocks();
+            let now = self.group.context.read_clocks();
             let rules = self.group.rules();
             let len = held.iter().map(|part| u64::try_from(part.len).unwrap_or(0)).sum();
             for part in held {
-                if let Some((_, key)) = state.in_flight.handler(part.first) {
-                    state.overruns.add(part.delivery, part.first, key);
+                if let Some((_, key)) = state.in_flight.running_handler(part.first) {
+                    state.overruns.add(part.delivery_id, part.first, key);
                 }
-                let verdict = if counts { Verdict::Release } else { Verdict::GiveBack };
-                self.mark(&mut state, part, verdict, rules.as_deref(), now);
+                let action = if counts_as_attempt { AckAction::Release } else { AckAction::ReleaseUncounted };
+                self.mark_delivery_ended(&mut state, part, action, rules.as_deref(), now);
             }
             (Arc::clone(&state.round), len)
         };
         self.write(&round).map(|_| len)
     }
 
-    pub(super) fn end_locks(&self, now: Micros) -> Result<()> {
+    pub(super) fn expire_locks(&self, now: Micros) -> Result<()> {
         let mut overrunning = Vec::new();
         let round = {
             let mut state = self.state.lock();
@@ -176,28 +192,28 @@ impl SharePartition {
             if expired.is_empty() {
                 return Ok(());
             }
-            let (rules, wall) = (self.group.rules(), self.group.shared.clock.now());
+            let (rules, wall) = (self.group.rules(), self.group.context.clock.now());
             for part in expired {
-                if let Some((held, key)) = state.in_flight.handler(part.first) {
+                if let Some((held, key)) = state.in_flight.running_handler(part.first) {
                     overrunning.push(part.first);
                     // On the last attempt the handler keeps its lock, because a dead letter could not be undone if the
                     // handler then succeeds.
                     if rules
                         .as_ref()
-                        .is_some_and(|rules| rules.delivery_limit <= state.in_flight.attempts_of_held(part))
+                        .is_some_and(|rules| rules.delivery_limit <= state.in_flight.attempts_of_acquired(part))
                     {
-                        let elapsed = now.saturating_sub(held.since).max(1);
+                        let elapsed = now.saturating_sub(held.acquired_at).max(1);
                         state.in_flight.renew(part, now.saturating_add(elapsed));
                         continue;
                     }
-                    state.overruns.add(part.delivery, part.first, key);
+                    state.overruns.add(part.delivery_id, part.first, key);
                 }
-                state.counts.expired += u64::try_from(part.len).unwrap_or(0);
+                state.counters.expired += u64::try_from(part.len).unwrap_or(0);
                 let reason = "the worker did not finish in time".to_owned();
-                self.mark(
+                self.mark_delivery_ended(
                     &mut state,
                     part,
-                    Verdict::Fail(reason),
+                    AckAction::Fail(reason),
                     rules.as_deref(),
                     ClockReading { monotonic: now, wall },
                 );
@@ -216,11 +232,11 @@ impl SharePartition {
     }
 }
 
-fn waits(wait: Duration, counts: bool, now: ClockReading) -> Next {
+fn delayed_state(wait: Duration, counts_as_attempt: bool, now: ClockReading) -> NextState {
     let millis = Timestamp::try_from(wait.as_millis()).unwrap_or(Timestamp::MAX);
-    Next::Waits {
+    NextState::Delayed {
         until: now.monotonic.saturating_add(micros(wait)),
         not_before: now.wall.saturating_add(millis),
-        counts,
+        counts_as_attempt,
     }
 }

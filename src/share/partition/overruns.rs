@@ -8,10 +8,10 @@ use crate::types::Offset;
 
 /// The handlers that are still running after their delivery ended. There is at most one for each worker thread.
 #[derive(Debug, Default)]
-pub(super) struct Overruns(Vec<Overrun>);
+pub(super) struct OverrunningHandlers(Vec<HandlerOverrun>);
 
 #[derive(Debug)]
-struct Overrun {
+struct HandlerOverrun {
     delivery: u64,
     offset: Offset,
     key: Option<u64>,
@@ -19,9 +19,9 @@ struct Overrun {
     deferred: Option<(Offset, Micros)>,
 }
 
-impl Overruns {
+impl OverrunningHandlers {
     pub(super) fn add(&mut self, delivery: u64, offset: Offset, key: Option<u64>) {
-        self.0.push(Overrun { delivery, offset, key, deferred: None });
+        self.0.push(HandlerOverrun { delivery, offset, key, deferred: None });
     }
 
     /// Calls `defer` if a record conflicts with a running handler. Returns whether the record was deferred until

@@ -4,49 +4,49 @@ use std::hash::{BuildHasher, RandomState};
 
 use crate::config::IsolationLevel;
 use crate::error::Result;
-use crate::log::{RecordQueue, Records};
-use crate::share::in_flight::Plan;
+use crate::log::{CompletedFetch, Records};
+use crate::share::in_flight::ReadPlan;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
 /// Reads the records of a partition, and buffers those that were fetched but not yet delivered.
 #[derive(Debug, Default)]
-pub(in crate::share) struct Reader {
+pub(in crate::share) struct PlanReader {
     /// The offset of the first buffered record.
-    next: Offset,
-    queue: Option<RecordQueue>,
+    next_offset: Offset,
+    queue: Option<CompletedFetch>,
     /// The isolation level at which the buffered records were fetched.
     level: Option<IsolationLevel>,
     /// Whether the share-partition has stopped delivering records.
     is_closed: bool,
 }
 
-impl Reader {
+impl PlanReader {
     /// Reads up to `count` records of a plan. With `whole_batches`, it continues to the end of the last record's batch.
     /// The result covers all planned offsets below its [`next_offset`](Records::next_offset).
     pub(in crate::share) fn read(
         &mut self,
         partition: &Partition,
-        plan: &Plan,
+        plan: &ReadPlan,
         count: usize,
-        is_whole: bool,
+        whole_batches: bool,
         options: &FetchOptions,
     ) -> Result<Records> {
-        let queue = self.queue.take().filter(|queue| self.next == plan.first && !queue.is_empty());
+        let queue = self.queue.take().filter(|queue| self.next_offset == plan.first && !queue.is_empty());
         let mut queue = match queue {
             Some(queue) => queue,
-            None => RecordQueue::new(partition.fetch(plan.first, options)?, true),
+            None => CompletedFetch::new(partition.fetch(plan.first, options)?, true),
         };
-        let mut records = if is_whole { queue.take_batches(count)? } else { queue.take(count)? };
+        let mut records = if whole_batches { queue.take_batches(count)? } else { queue.take(count)? };
         if plan.last < records.next_offset() - 1 {
             let within = records.iter().take_while(|record| record.offset() <= plan.last).count();
             records = match within {
                 0 => Records::empty(partition.name().clone(), plan.last + 1),
                 _ if within < records.len() => records.split_to(within),
-                _ => records.ending_at(plan.last + 1),
+                _ => records.with_next_offset(plan.last + 1),
             };
         } else if !queue.is_empty() {
-            (self.next, self.queue) = (records.next_offset(), Some(queue)); // an empty buffer would pin a deleted segment
+            (self.next_offset, self.queue) = (records.next_offset(), Some(queue)); // an empty buffer would pin a deleted segment
         }
         Ok(records)
     }
@@ -54,12 +54,12 @@ impl Reader {
     /// Sets the isolation level of later reads, and discards records that were buffered at another level.
     pub(in crate::share) fn set_level(&mut self, level: IsolationLevel) {
         if self.level.replace(level) != Some(level) {
-            self.forget();
+            self.discard_buffer();
         }
     }
 
     /// Discards the buffered records, so that the next read fetches again.
-    pub(in crate::share) fn forget(&mut self) {
+    pub(in crate::share) fn discard_buffer(&mut self) {
         self.queue = None;
     }
 
@@ -92,6 +92,6 @@ pub(in crate::share) fn runs(records: &Records) -> Vec<(Offset, Offset)> {
 
 /// Returns the hash of the first record's key, or `None` if it has no key. The hasher is randomly seeded, so producers
 /// cannot choose keys that collide.
-pub(in crate::share) fn key_of(records: &Records, hasher: &RandomState) -> Option<u64> {
+pub(in crate::share) fn first_key_hash(records: &Records, hasher: &RandomState) -> Option<u64> {
     Some(hasher.hash_one(records.iter().next()?.key()?))
 }

@@ -2,26 +2,26 @@
 
 use std::time::Instant;
 
-use super::{SharePartition, ShareState};
+use super::{SharePartition, SharePartitionState};
 use crate::share::in_flight::Micros;
 use crate::sync::Ordering;
-use crate::wait::Task;
+use crate::wait::TimerTask;
 
 /// If the timer fires at least this late, the process is assumed to have been suspended, and acquisition locks are
 /// extended.
-const PAUSE_MIN: Micros = 1_000_000;
+const SUSPENSION_THRESHOLD: Micros = 1_000_000;
 
 /// The timer is never set further ahead than this, so that no delay overflows an `Instant`.
 const SLEEP_MAX: Micros = 365 * 86_400 * 1_000_000;
 
 impl SharePartition {
     /// Schedules the timer for the next due event, unless it is already scheduled earlier.
-    pub(in crate::share) fn call_timer(&self, state: &ShareState) {
+    pub(in crate::share) fn schedule_timer(&self, state: &SharePartitionState) {
         let Some(due) = self.next_due(state) else { return };
-        if due < self.timer_at.load(Ordering::Relaxed) {
+        if due < self.timer_deadline.load(Ordering::Relaxed) {
             let due = self.clamp_due(due);
-            self.timer_at.store(due, Ordering::Relaxed);
-            self.group.shared.timer.wake_at(self, self.group.shared.instant(due));
+            self.timer_deadline.store(due, Ordering::Relaxed);
+            self.group.context.timer.wake_at(self, self.group.context.to_instant(due));
         }
     }
 
@@ -30,46 +30,47 @@ impl SharePartition {
         due.clamp(now, now.saturating_add(SLEEP_MAX))
     }
 
-    fn next_due(&self, state: &ShareState) -> Option<Micros> {
-        let is_free = state.buried_by.is_none() && !state.is_closing;
-        let has_dead = is_free && state.in_flight.to_bury(1).is_some() && self.group.rules().is_some();
-        let dead = has_dead.then(|| state.dead_letters.as_ref().map_or(0, |(_, at)| *at));
+    fn next_due(&self, state: &SharePartitionState) -> Option<Micros> {
+        let may_write_dead_letters = state.dead_letter_thread.is_none() && !state.is_closing;
+        let has_dead_letters =
+            may_write_dead_letters && state.in_flight.next_archiving_run(1).is_some() && self.group.rules().is_some();
+        let dead = has_dead_letters.then(|| state.dead_letter_failure.as_ref().map_or(0, |(_, at)| *at));
         state
             .in_flight
             .next_due()
             .into_iter()
             .chain(dead)
             .chain(state.isolated_until)
-            .chain(state.frees.then_some(0))
+            .chain(state.needs_wake.then_some(0))
             .min()
-            .map(|due| due.max(state.paused_until))
+            .map(|due| due.max(state.retry_at))
     }
 }
 
-impl Task for SharePartition {
+impl TimerTask for SharePartition {
     fn run(&self, instant: Instant) -> Option<Instant> {
-        let now = self.group.shared.micros(instant);
-        let frees = {
-            let Ok(mut state) = self.usable() else { return None };
-            let late = now.saturating_sub(self.timer_at.swap(Micros::MAX, Ordering::Relaxed));
-            let unseen = now.saturating_sub(std::mem::replace(&mut state.seen, now));
-            if PAUSE_MIN <= late {
-                state.in_flight.extend_locks(unseen);
+        let now = self.group.context.to_micros(instant);
+        let needs_wake = {
+            let Ok(mut state) = self.lock_open_state() else { return None };
+            let late = now.saturating_sub(self.timer_deadline.swap(Micros::MAX, Ordering::Relaxed));
+            let idle_time = now.saturating_sub(std::mem::replace(&mut state.last_activity, now));
+            if SUSPENSION_THRESHOLD <= late {
+                state.in_flight.extend_locks(idle_time);
             }
             let has_pause_ended = state.isolated_until.take_if(|until| *until <= now).is_some();
             if has_pause_ended {
-                self.group.shared.isolation.request_wake();
+                self.group.context.isolation.request_wake();
             }
-            self.queue_due_retries(&mut state) | std::mem::take(&mut state.frees) | has_pause_ended
+            self.queue_due_retries(&mut state) | std::mem::take(&mut state.needs_wake) | has_pause_ended
         };
-        if frees {
-            self.group.tell_free();
+        if needs_wake {
+            self.group.notify_available();
         }
         // A failed write sets a retry time, which delays the next run.
-        let _ = self.end_locks(now).and_then(|()| self.write_dead_letters());
+        let _ = self.expire_locks(now).and_then(|()| self.write_dead_letters());
         let state = self.state.lock();
         let next = self.clamp_due(self.next_due(&state)?);
-        self.timer_at.store(next, Ordering::Relaxed);
-        Some(self.group.shared.instant(next))
+        self.timer_deadline.store(next, Ordering::Relaxed);
+        Some(self.group.context.to_instant(next))
     }
 }

@@ -4,14 +4,14 @@
 //! Only values that differ from the defaults are stored, along with a marker key. Without the marker the settings are
 //! unknown, because the queue was created by a release that did not store them.
 
-use super::stored::{Known, Settings};
+use super::stored::{SettingsCache, SettingsMap};
 use crate::config::ShareConsumerConfig;
 use crate::error::{ErrorKind, Result};
 use crate::share::group::{DeferredWakeups, MemberKind};
 use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
 use crate::sync::Arc;
-use crate::topic::{GROUP_CONFIGS_TOPIC, TopicPlace};
+use crate::topic::{DirectoryLayout, GROUP_CONFIGS_TOPIC};
 use crate::types::TopicPartition;
 
 pub(in crate::share) const PREFIX: &str = "queue:";
@@ -30,21 +30,21 @@ impl ShareGroups {
     /// because workers must be able to join in order to free space.
     pub(crate) fn join_queue(&self, name: &str, settings: Option<ShareConsumerConfig>) -> Result<Arc<ShareMember>> {
         let mut wakeups = DeferredWakeups::default(); // dropped after the lock
-        let _altering = self.shared.settings.altering.lock();
-        let stored = self.shared.settings.of(&self.shared, name);
+        let _altering = self.context.settings.alter_lock.lock();
+        let stored = self.context.settings.for_group(&self.context, name);
         let defaults = ShareConsumerConfig::new().group_id(name);
         let is_missing = |kind: &ErrorKind| matches!(kind, ErrorKind::UnknownTopicOrPartition { .. });
         let config = match settings {
             Some(settings) => settings.group_id(name),
             None => {
                 let in_use = self.find(name).and_then(|group| group.queue_config());
-                if self.shared.topics.get(name).is_err_and(|error| is_missing(error.kind())) {
+                if self.context.topics.get(name).is_err_and(|error| is_missing(error.kind())) {
                     in_use.unwrap_or(defaults)
                 } else if let Some(config) = in_use {
                     return self.join_as(&config, MemberKind::Queue, &mut wakeups);
                 } else if let Some(config) = decode(name, &stored.clone()?)? {
                     config
-                } else if self.shared.coordinator.is_share_group(name) {
+                } else if self.context.coordinator.is_share_group(name) {
                     return self.join_as(&defaults, MemberKind::UnconfiguredQueue, &mut wakeups);
                 } else {
                     defaults
@@ -62,9 +62,14 @@ impl ShareGroups {
         Ok(member)
     }
 
-    fn store_queue_settings(&self, name: &str, config: &ShareConsumerConfig, stored: Result<Settings>) -> Result<()> {
+    fn store_queue_settings(
+        &self,
+        name: &str,
+        config: &ShareConsumerConfig,
+        stored: Result<SettingsMap>,
+    ) -> Result<()> {
         let mut settings = match stored {
-            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => Settings::new(),
+            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => SettingsMap::new(),
             stored => stored?,
         };
         let new = encode(config);
@@ -73,49 +78,49 @@ impl ShareGroups {
         }
         settings.retain(|key, _| !key.starts_with(PREFIX) && !key.starts_with(LOCAL_PREFIX));
         settings.extend(new);
-        self.shared.settings.store(&self.shared, name, &settings)
+        self.context.settings.store(&self.context, name, &settings)
     }
 
     /// Returns whether this directory has had a queue or share group called `name`. Dead letters that name any other queue were
     /// copied from elsewhere.
     pub(crate) fn was_queue(&self, name: &str) -> bool {
         let has_settings =
-            || self.shared.settings.of(&self.shared, name).is_ok_and(|stored| stored.contains_key(MARKER));
-        self.shared.coordinator.is_share_group(name) || has_settings()
+            || self.context.settings.for_group(&self.context, name).is_ok_and(|stored| stored.contains_key(MARKER));
+        self.context.coordinator.is_share_group(name) || has_settings()
     }
 
     /// Returns the dead-letter topic in the stored settings of a queue.
     pub(in crate::share) fn stored_dead_letter_topic(&self, name: &str) -> Result<Option<String>> {
-        let stored = decode(name, &self.shared.settings.of(&self.shared, name)?)?;
+        let stored = decode(name, &self.context.settings.for_group(&self.context, name)?)?;
         Ok(stored.and_then(|config| config.get_dead_letter_topic()))
     }
 }
 
 /// Returns the dead-letter topic in the stored settings of a queue, for a directory that another process may have open.
-pub(crate) fn recorded_dead_letter_topic(place: &TopicPlace, name: &str) -> Result<Option<String>> {
-    let mut known = Known::default();
-    match place.open_read_only(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0)) {
+pub(crate) fn read_dead_letter_topic(layout: &DirectoryLayout, name: &str) -> Result<Option<String>> {
+    let mut cache = SettingsCache::default();
+    match layout.open_read_only(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0)) {
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(None),
-        partition => known.read_to_end(&*partition?)?,
+        partition => cache.read_to_end(&*partition?)?,
     }
-    Ok(decode(name, &known.of(name)?)?.and_then(|config| config.get_dead_letter_topic()))
+    Ok(decode(name, &cache.for_group(name)?)?.and_then(|config| config.get_dead_letter_topic()))
 }
 
-fn encode(config: &ShareConsumerConfig) -> Settings {
-    let defaults = ShareConsumerConfig::new().of_queue();
-    let changed = config.of_queue().into_iter().filter(|setting| !defaults.contains(setting));
+fn encode(config: &ShareConsumerConfig) -> SettingsMap {
+    let defaults = ShareConsumerConfig::new().queue_properties();
+    let changed = config.queue_properties().into_iter().filter(|setting| !defaults.contains(setting));
     let changed = changed.map(|(key, value)| (format!("{PREFIX}{key}"), value));
     changed.chain([(MARKER.to_owned(), "true".to_owned())]).collect()
 }
 
 /// Returns the queue's settings, or `None` if none are stored.
-pub(in crate::share) fn decode(name: &str, stored: &Settings) -> Result<Option<ShareConsumerConfig>> {
+pub(in crate::share) fn decode(name: &str, stored: &SettingsMap) -> Result<Option<ShareConsumerConfig>> {
     if !stored.contains_key(MARKER) {
         return Ok(None);
     }
-    let own = stored.iter().filter(|(key, _)| *key != MARKER);
-    let own = own.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.as_str())));
-    Ok(Some(ShareConsumerConfig::from_properties(own)?.group_id(name)))
+    let queue_keys = stored.iter().filter(|(key, _)| *key != MARKER);
+    let queue_keys = queue_keys.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.as_str())));
+    Ok(Some(ShareConsumerConfig::from_properties(queue_keys)?.group_id(name)))
 }
 
 #[cfg(test)]
@@ -137,7 +142,7 @@ mod tests {
 
     impl Wake for LockProbe {
         fn wake(self: Arc<Self>) {
-            self.was_locked.lock().push(self.groups.shared.settings.altering.try_lock().is_none());
+            self.was_locked.lock().push(self.groups.context.settings.alter_lock.try_lock().is_none());
         }
     }
 

@@ -5,57 +5,57 @@ use std::time::Duration;
 
 use crate::config::{AutoOffsetReset, IsolationLevel, ShareConsumerConfig, ShareOrder};
 use crate::error::{Error, Result};
-use crate::share::in_flight::Next;
+use crate::share::in_flight::NextState;
 
 /// The settings on which all members of a group must agree.
 #[derive(Clone, Debug)]
-pub(crate) struct Rules {
+pub(crate) struct GroupRules {
     pub(in crate::share) delivery_limit: i16,
-    pub(in crate::share) locks_max: usize,
-    pub(in crate::share) waiting_max: usize,
-    pub(in crate::share) by_key: bool,
+    pub(in crate::share) max_record_locks: usize,
+    pub(in crate::share) max_waiting_records: usize,
+    pub(in crate::share) is_ordered_by_key: bool,
     pub(in crate::share) isolation_level: IsolationLevel,
-    pub(in crate::share) begins: AutoOffsetReset,
+    pub(in crate::share) auto_offset_reset: AutoOffsetReset,
     pub(in crate::share) allows_renewal: bool,
     /// The dead-letter topic, or `None` if dead letters are disabled.
-    pub(in crate::share) dead_letters: Option<String>,
-    pub(in crate::share) copies_dead: bool,
+    pub(in crate::share) dead_letter_topic: Option<String>,
+    pub(in crate::share) copies_dead_letter_records: bool,
     /// The acquisition lock duration for remote members.
     #[cfg(feature = "server")]
-    pub(in crate::share) lock: Duration,
+    pub(in crate::share) lock_duration: Duration,
     backoff: Duration,
     backoff_max: Duration,
     /// All group settings as key and value, for comparing the settings of two members.
     pub(in crate::share) settings: Vec<(&'static str, String)>,
 }
 
-impl Rules {
+impl GroupRules {
     pub(in crate::share) fn new(config: &ShareConsumerConfig) -> Self {
-        Rules {
+        GroupRules {
             delivery_limit: i16::try_from(config.get_share_delivery_count_limit()).unwrap_or(i16::MAX),
-            locks_max: config.get_share_partition_max_record_locks(),
-            waiting_max: config.get_share_partition_max_waiting_records(),
-            by_key: config.get_share_order() == ShareOrder::Key,
+            max_record_locks: config.get_share_partition_max_record_locks(),
+            max_waiting_records: config.get_share_partition_max_waiting_records(),
+            is_ordered_by_key: config.get_share_order() == ShareOrder::Key,
             isolation_level: config.get_share_isolation_level(),
-            begins: config.get_share_auto_offset_reset(),
+            auto_offset_reset: config.get_share_auto_offset_reset(),
             allows_renewal: config.get_share_renew_acknowledge_enable(),
-            dead_letters: config.get_dead_letter_topic(),
-            copies_dead: config.get_errors_deadletterqueue_copy_record_enable(),
+            dead_letter_topic: config.get_dead_letter_topic(),
+            copies_dead_letter_records: config.get_errors_deadletterqueue_copy_record_enable(),
             #[cfg(feature = "server")]
-            lock: config.get_share_record_lock_duration(),
+            lock_duration: config.get_share_record_lock_duration(),
             backoff: config.get_share_retry_backoff(),
             backoff_max: config.get_share_retry_backoff_max(),
-            settings: config.of_group(),
+            settings: config.group_properties(),
         }
     }
 
     /// Checks that a joining member's settings, `joining`, equal these settings.
-    pub(in crate::share) fn check_same(&self, group: &str, others: &Rules) -> Result<()> {
+    pub(in crate::share) fn check_same(&self, group: &str, joining: &GroupRules) -> Result<()> {
         let differs = |((key, own), (_, other)): (&(&'static str, String), &(&'static str, String))| {
             (own != other).then(|| (*key, own.clone(), other.clone()))
         };
-        let missing = |rules: &Rules| rules.settings.iter().map(|(key, _)| *key).collect::<Vec<_>>();
-        let (own, other) = (missing(self), missing(others));
+        let keys_of = |rules: &GroupRules| rules.settings.iter().map(|(key, _)| *key).collect::<Vec<_>>();
+        let (own, other) = (keys_of(self), keys_of(joining));
         if own != other {
             let key = own.iter().find(|key| !other.contains(key)).or(other.iter().find(|key| !own.contains(key)));
             let key = key.copied().unwrap_or_default();
@@ -64,7 +64,7 @@ impl Rules {
                  use the same value"
             )));
         }
-        match self.settings.iter().zip(&others.settings).find_map(differs) {
+        match self.settings.iter().zip(&joining.settings).find_map(differs) {
             None => Ok(()),
             Some((key, own, other)) => Err(Error::illegal_state(format!(
                 "cannot join group {group}: its members have {key} {own}, and this one has {other}; all members \
@@ -75,22 +75,22 @@ impl Rules {
 
     /// Returns whether a record with this delivery count is delivered on its own, because it may be the record that
     /// makes its batch fail.
-    pub(in crate::share) fn makes_alone(&self, count: i16) -> bool {
+    pub(in crate::share) fn requires_unbatched_delivery(&self, count: i16) -> bool {
         0 < count && self.delivery_limit <= count.saturating_mul(2)
     }
 
     /// Returns the state that a rejected or exhausted record enters.
-    pub(in crate::share) fn given_up(&self) -> Next {
-        if self.dead_letters.is_some() { Next::Dead } else { Next::Archived }
+    pub(in crate::share) fn rejected_state(&self) -> NextState {
+        if self.dead_letter_topic.is_some() { NextState::Archiving } else { NextState::Archived }
     }
 
     /// Returns the retry backoff after `count` deliveries. `seed` selects the jitter, which spreads out records that
     /// failed together.
-    pub(in crate::share) fn wait_after(&self, count: i16, seed: u64) -> Duration {
+    pub(in crate::share) fn retry_backoff(&self, count: i16, seed: u64) -> Duration {
         let count = u32::from(count.unsigned_abs());
         let wait = self.backoff.saturating_mul(count.saturating_pow(4)).min(self.backoff_max);
-        let spread = u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(count) % 201).unwrap_or(0);
-        (wait / 1000).saturating_mul(900 + spread)
+        let jitter = u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(count) % 201).unwrap_or(0);
+        (wait / 1000).saturating_mul(900 + jitter)
     }
 }
 
@@ -100,9 +100,9 @@ mod tests {
 
     #[test]
     fn retry_backoff_grows_with_jitter_up_to_the_maximum() {
-        let rules = Rules::new(&ShareConsumerConfig::new().group_id("g"));
+        let rules = GroupRules::new(&ShareConsumerConfig::new().group_id("g"));
         let seconds = |count| {
-            let waits: Vec<_> = (0..1000).map(|seed| rules.wait_after(count, seed).as_secs_f64()).collect();
+            let waits: Vec<_> = (0..1000).map(|seed| rules.retry_backoff(count, seed).as_secs_f64()).collect();
             let [least, most] = [f64::min, f64::max].map(|choose| waits.iter().copied().reduce(choose).unwrap());
             assert!(least < most || count == i16::MAX, "the backoff has no jitter");
             (least, most)
@@ -111,21 +111,23 @@ mod tests {
             let (least, most) = seconds(count);
             assert!(0.9 * expected <= least && most <= 1.1 * expected, "{count}: {least} to {most}");
         }
-        let at_once = Rules::new(&ShareConsumerConfig::new().share_retry_backoff(Duration::ZERO));
-        assert_eq!(at_once.wait_after(4, 1), Duration::ZERO);
+        let no_backoff = GroupRules::new(&ShareConsumerConfig::new().share_retry_backoff(Duration::ZERO));
+        assert_eq!(no_backoff.retry_backoff(4, 1), Duration::ZERO);
     }
 
     #[test]
     fn second_half_of_delivery_attempts_is_unbatched() {
-        let alone =
-            |limit, count| Rules::new(&ShareConsumerConfig::new().share_delivery_count_limit(limit)).makes_alone(count);
-        assert_eq!([0, 1, 2, 3, 4].map(|count| alone(5, count)), [false, false, false, true, true]);
-        assert_eq!([0, 1].map(|count| alone(2, count)), [false, true]);
+        let is_unbatched = |limit, count| {
+            GroupRules::new(&ShareConsumerConfig::new().share_delivery_count_limit(limit))
+                .requires_unbatched_delivery(count)
+        };
+        assert_eq!([0, 1, 2, 3, 4].map(|count| is_unbatched(5, count)), [false, false, false, true, true]);
+        assert_eq!([0, 1].map(|count| is_unbatched(2, count)), [false, true]);
     }
 
     #[test]
     fn settings_mismatch_error_names_the_setting() {
-        let rules = |config: ShareConsumerConfig| Rules::new(&config.group_id("g"));
+        let rules = |config: ShareConsumerConfig| GroupRules::new(&config.group_id("g"));
         let own = rules(ShareConsumerConfig::new());
         own.check_same("g", &rules(ShareConsumerConfig::new().max_poll_records(7))).unwrap();
         let error = own.check_same("g", &rules(ShareConsumerConfig::new().share_delivery_count_limit(7))).unwrap_err();

@@ -8,51 +8,51 @@ use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::log::Fetched;
 use crate::record::{BatchBuilder, Compression, Record};
-use crate::share::group::Shared;
+use crate::share::group::ShareContext;
 use crate::sync::{Mutex, MutexGuard};
 use crate::topic::{FetchOptions, GROUP_CONFIGS_TOPIC, InternalTopic, Partition, Replay, replay};
 use crate::types::{Durability, Offset};
 
-pub(in crate::share) type Settings = BTreeMap<String, String>;
+pub(in crate::share) type SettingsMap = BTreeMap<String, String>;
 
 /// The contents of the settings topic, which is read on demand.
 #[derive(Debug, Default)]
 pub(in crate::share) struct StoredSettings {
     /// Held from reading a group's settings until the new ones are durable. Locked before `cache`.
-    pub(in crate::share) altering: Mutex<()>,
-    known: Mutex<Known>,
+    pub(in crate::share) alter_lock: Mutex<()>,
+    cache: Mutex<SettingsCache>,
 }
 
 /// The settings of each group, from the records of the settings topic that were read so far.
 #[derive(Debug, Default)]
-pub(in crate::share) struct Known {
+pub(in crate::share) struct SettingsCache {
     next_offset: Offset,
     by_group: BTreeMap<String, String>,
     /// The first corrupt batch. It may have held the settings of any group that has no readable record.
-    damage: Option<Error>,
+    corruption: Option<Error>,
 }
 
 impl StoredSettings {
     /// Reads the settings topic up to its end, and returns the locked cache.
-    pub(in crate::share) fn read(&self, shared: &Shared) -> Result<MutexGuard<'_, Known>> {
-        let mut known = self.known.lock();
-        if let Some(topic) = settings_topic(shared).existing()? {
-            known.read_to_end(topic.partition(0)?)?;
+    pub(in crate::share) fn read(&self, context: &ShareContext) -> Result<MutexGuard<'_, SettingsCache>> {
+        let mut cache = self.cache.lock();
+        if let Some(topic) = settings_topic(context).existing()? {
+            cache.read_to_end(topic.partition(0)?)?;
         }
-        Ok(known)
+        Ok(cache)
     }
 
-    pub(in crate::share) fn of(&self, shared: &Shared, name: &str) -> Result<Settings> {
-        self.read(shared)?.of(name)
+    pub(in crate::share) fn for_group(&self, context: &ShareContext, name: &str) -> Result<SettingsMap> {
+        self.read(context)?.for_group(name)
     }
 
     /// Replaces the settings of a group, durably.
-    pub(in crate::share) fn store(&self, shared: &Shared, name: &str, settings: &Settings) -> Result<()> {
+    pub(in crate::share) fn store(&self, context: &ShareContext, name: &str, settings: &SettingsMap) -> Result<()> {
         let text = to_text(settings);
-        let partition = settings_topic(shared).partition(0)?;
+        let partition = settings_topic(context).partition(0)?;
         let mut batch = BatchBuilder::new();
         let value = (!text.is_empty()).then_some(text.as_bytes());
-        batch.push(shared.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
+        batch.push(context.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
         let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
         let end = partition.append(batch, Durability::Fsync, true)?.end;
         partition.wake_waiters();
@@ -60,16 +60,16 @@ impl StoredSettings {
     }
 }
 
-pub(in crate::share) fn to_text(settings: &Settings) -> String {
+pub(in crate::share) fn to_text(settings: &SettingsMap) -> String {
     settings.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join("\n")
 }
 
-fn settings_topic(shared: &Shared) -> InternalTopic {
+fn settings_topic(context: &ShareContext) -> InternalTopic {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(1 << 20);
-    InternalTopic::single(&shared.topics, GROUP_CONFIGS_TOPIC, config)
+    InternalTopic::single(&context.topics, GROUP_CONFIGS_TOPIC, config)
 }
 
-impl Replay for Known {
+impl Replay for SettingsCache {
     fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
         let name = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
         match record.value() {
@@ -86,15 +86,15 @@ impl Replay for Known {
 
     /// Logs and skips the batch, so that it does not stop the queues whose settings are in other batches.
     fn on_corruption(&mut self, error: Error) -> Result<()> {
-        if self.damage.is_none() {
+        if self.corruption.is_none() {
             tracing::error!("stored settings of a queue or share group are lost; set them again: {error}");
-            self.damage = Some(error);
+            self.corruption = Some(error);
         }
         Ok(())
     }
 }
 
-impl Known {
+impl SettingsCache {
     /// Reads the records that were appended since the last call.
     pub(in crate::share) fn read_to_end(&mut self, partition: &Partition) -> Result<()> {
         let mut next_offset = self.next_offset;
@@ -108,8 +108,10 @@ impl Known {
     /// # Errors
     ///
     /// `CorruptRecord` if the group has no readable record and a batch is corrupt.
-    pub(in crate::share) fn of(&self, name: &str) -> Result<Settings> {
-        let Some(text) = self.by_group.get(name) else { return self.damage.clone().map_or(Ok(Settings::new()), Err) };
+    pub(in crate::share) fn for_group(&self, name: &str) -> Result<SettingsMap> {
+        let Some(text) = self.by_group.get(name) else {
+            return self.corruption.clone().map_or(Ok(SettingsMap::new()), Err);
+        };
         let pairs = text.lines().filter_map(|line| line.split_once('='));
         Ok(pairs.map(|(key, value)| (key.into(), value.into())).collect())
     }

@@ -11,28 +11,28 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use uuid::Uuid;
 
-use super::annotations::{Note, Notes};
+use super::annotations::{Annotation, AnnotationMap};
 use super::record::{SNAPSHOT, Snapshot, StateKey, StateRange, StateRecord, UPDATE, Update};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
-use crate::group::{Coordinator, SharedTopic};
+use crate::group::{GroupCoordinator, SharedTopic};
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::groups::ShareGroups;
 use crate::share::in_flight::{ClockReading, InFlight};
-use crate::share::run_map::{Span, Spans};
+use crate::share::run_map::{OffsetRun, RunMap};
 use crate::sync::{Arc, Mutex, OnceLock, Weak};
 use crate::topic::{self, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics, partition_for_group};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// The minimum number of update bytes after a snapshot before the next snapshot is written.
-const SNAPSHOT_AFTER: usize = 64 << 10;
+const MIN_BYTES_BETWEEN_SNAPSHOTS: usize = 64 << 10;
 
 /// The maximum number of ranges in one state record. Further ranges continue in the next record. A range takes at most
 /// 30 bytes.
 const RANGES_MAX: usize = (512 << 10) / 30;
 
 /// The maximum number of annotations in one state record. An annotation takes at most 4.2 KiB.
-const NOTES_MAX: usize = 100;
+const ANNOTATIONS_MAX: usize = 100;
 
 /// The topic `__share_group_state`, with what the replay found out about corrupt and lost states.
 #[derive(Debug)]
@@ -40,58 +40,58 @@ pub(in crate::share) struct StateLog {
     topic: InternalTopic,
     pub(in crate::share) durability: Durability,
     /// The partitions of the state topic that could not be read completely.
-    damaged: Mutex<HashMap<i32, Damaged>>,
+    corrupt: Mutex<HashMap<i32, CorruptStatePartition>>,
     /// States that Kafka has initialized without a start offset or ranges. The group's reset policy decides where they
     /// start.
-    unused: HashMap<StateKey, Place>,
+    unused: HashMap<StateKey, StateProgress>,
     /// The states that `__consumer_offsets` lists but corruption has destroyed, with the names of their topics. `None`
     /// if both internal topics are corrupt, so that any state may be lost.
     lost: Mutex<Option<BTreeMap<StateKey, String>>>,
     /// The states of topics whose metadata files cannot be read. They are preserved for use after a repair.
-    orphans: Mutex<Vec<(StateKey, Stored)>>,
+    orphans: Mutex<Vec<(StateKey, StoredState)>>,
     owner: OnceLock<Weak<ShareGroups>>,
 }
 
 /// A partition of the state topic that could not be read completely.
 #[derive(Debug)]
-struct Damaged {
+struct CorruptStatePartition {
     error: Error,
     /// The states that have a snapshot after the corruption. Any other state in this partition is lost.
-    known: BTreeSet<StateKey>,
+    intact_states: BTreeSet<StateKey>,
 }
 
 /// The state of one share-partition, as replayed from the state log.
 #[derive(Clone, Debug, Default)]
-pub(in crate::share) struct Stored {
+pub(in crate::share) struct StoredState {
     pub(in crate::share) start: Option<Offset>,
-    ranges: Spans<StateRange>,
+    ranges: RunMap<StateRange>,
     /// Sorted ranges that follow all of `ranges`. A snapshot can have millions, so they are inserted into `ranges` in
     /// bulk.
-    behind: Vec<StateRange>,
-    notes: Notes,
+    tail: Vec<StateRange>,
+    annotations: AnnotationMap,
     /// The longest delay of any range at the time it was written, in milliseconds. It caps the delays after an open,
     /// because the wall clock may have been changed meanwhile.
-    pub(in crate::share) wait_max: Timestamp,
-    pub(in crate::share) place: Place,
+    pub(in crate::share) max_delay_ms: Timestamp,
+    pub(in crate::share) progress: StateProgress,
     /// A later snapshot that is still incomplete, with the number of its missing continuation updates.
-    unfinished: Option<(Box<Stored>, i32)>,
+    incomplete_snapshot: Option<(Box<StoredState>, i32)>,
 }
 
 /// The epochs and sizes that a writer needs to continue the state of one share-partition.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::share) struct Place {
+pub(in crate::share) struct StateProgress {
     snapshot_epoch: i32,
     state_epoch: i32,
     created: Timestamp,
     snapshot_len: usize,
     /// The total size in bytes of the updates after the latest snapshot.
-    behind: usize,
+    update_bytes: usize,
 }
 
-impl Place {
+impl StateProgress {
     /// Returns the size of the live state: the latest snapshot plus the updates after it.
-    pub(in crate::share) fn bytes(&self) -> u64 {
-        (self.snapshot_len + self.behind) as u64
+    pub(in crate::share) fn live_bytes(&self) -> u64 {
+        (self.snapshot_len + self.update_bytes) as u64
     }
 
     /// Returns the size of the latest snapshot.
@@ -100,24 +100,24 @@ impl Place {
     }
 }
 
-impl Span for StateRange {
+impl OffsetRun for StateRange {
     fn last(&self) -> Offset {
         self.last
     }
 
-    fn up_to(self, last: Offset) -> Self {
+    fn with_last(self, last: Offset) -> Self {
         StateRange { last, ..self }
     }
 
-    fn joins(&self, other: &Self) -> bool {
-        (self.state, self.count, self.not_before) == (other.state, other.count, other.not_before)
+    fn can_merge(&self, other: &Self) -> bool {
+        (self.state, self.delivery_count, self.not_before) == (other.state, other.delivery_count, other.not_before)
     }
 }
 
-impl Stored {
+impl StoredState {
     pub(in crate::share) fn ranges(&self) -> Vec<StateRange> {
-        let settled = self.ranges.iter().map(|(first, range)| StateRange { first, ..range });
-        settled.chain(self.behind.iter().copied()).collect()
+        let merged = self.ranges.iter().map(|(first, range)| StateRange { first, ..range });
+        merged.chain(self.tail.iter().copied()).collect()
     }
 
     /// Builds the in-memory state, truncated to the offsets below `end`. Without a stored start offset, it starts at
@@ -129,63 +129,62 @@ impl Stored {
         for range in &mut ranges {
             range.last = range.last.min(end - 1);
         }
-        let wait_max = u64::try_from(self.wait_max).unwrap_or(0).saturating_mul(1000);
-        let mut in_flight = InFlight::load(start.min(end), &ranges, now, wait_max);
-        in_flight.load_notes(self.notes.all());
+        let max_delay_ms = u64::try_from(self.max_delay_ms).unwrap_or(0).saturating_mul(1000);
+        let mut in_flight = InFlight::load(start.min(end), &ranges, now, max_delay_ms);
+        in_flight.load_annotations(self.annotations.all());
         in_flight
     }
 
     pub(in crate::share) fn is_unused(&self) -> bool {
-        self.start.is_none() && self.ranges.len() == 0 && self.behind.is_empty()
+        self.start.is_none() && self.ranges.len() == 0 && self.tail.is_empty()
     }
 
     fn apply_update(&mut self, update: Update, written: Timestamp) {
         self.apply(&update.ranges, update.start, written);
-        for note in update.notes {
-            self.notes.apply(note);
+        for note in update.annotations {
+            self.annotations.apply(note);
         }
     }
 
     /// Applies the ranges and the start offset of a state record whose timestamp is `written`.
     fn apply(&mut self, ranges: &[StateRange], start: Option<Offset>, written: Timestamp) {
         let waits = ranges.iter().filter_map(|range| Some(range.not_before?.saturating_sub(written)));
-        self.wait_max = waits.fold(self.wait_max, Timestamp::max);
-        let end =
-            self.behind.last().map(|range| range.last).or_else(|| self.ranges.last().map(|(_, range)| range.last));
-        let is_behind = ranges.first().is_none_or(|first| end.is_none_or(|end| end < first.first));
-        if is_behind && ranges.is_sorted_by(|range, next| range.last < next.first) {
-            self.behind.extend_from_slice(ranges);
+        self.max_delay_ms = waits.fold(self.max_delay_ms, Timestamp::max);
+        let end = self.tail.last().map(|range| range.last).or_else(|| self.ranges.last().map(|(_, range)| range.last));
+        let follows_existing = ranges.first().is_none_or(|first| end.is_none_or(|end| end < first.first));
+        if follows_existing && ranges.is_sorted_by(|range, next| range.last < next.first) {
+            self.tail.extend_from_slice(ranges);
         } else {
-            self.settle();
+            self.flush_tail();
             for range in ranges {
                 self.set(*range);
             }
         }
         if let Some(start) = start {
             self.start = Some(start);
-            if self.behind.first().is_some_and(|range| range.first < start) {
-                self.settle();
+            if self.tail.first().is_some_and(|range| range.first < start) {
+                self.flush_tail();
             }
             if 0 < start {
-                self.ranges.take(0, start - 1);
+                self.ranges.remove_range(0, start - 1);
             }
         }
     }
 
     /// Moves the buffered ranges from `tail` into `ranges`.
-    fn settle(&mut self) {
-        let behind = std::mem::take(&mut self.behind);
+    fn flush_tail(&mut self) {
+        let tail = std::mem::take(&mut self.tail);
         if self.ranges.len() == 0 {
-            self.ranges = Spans::in_order(behind.into_iter().map(|range| (range.first, range)));
+            self.ranges = RunMap::from_sorted(tail.into_iter().map(|range| (range.first, range)));
         } else {
-            for range in behind {
+            for range in tail {
                 self.set(range);
             }
         }
     }
 
     fn set(&mut self, range: StateRange) {
-        self.ranges.take(range.first, range.last);
+        self.ranges.remove_range(range.first, range.last);
         self.ranges.insert(range.first, range);
     }
 }
@@ -203,7 +202,7 @@ impl StateLog {
         StateLog {
             topic: InternalTopic::on_demand(topics, SHARE_STATE_TOPIC, partitions, config),
             durability,
-            damaged: Mutex::default(),
+            corrupt: Mutex::default(),
             unused: HashMap::new(),
             lost: Mutex::new(Some(BTreeMap::new())),
             orphans: Mutex::default(),
@@ -216,10 +215,10 @@ impl StateLog {
     /// # Errors
     ///
     /// Fails on a read error that may be transient. The broker must not accept appends until an open succeeds.
-    pub(in crate::share) fn replay(&mut self) -> Result<BTreeMap<StateKey, Stored>> {
+    pub(in crate::share) fn replay(&mut self) -> Result<BTreeMap<StateKey, StoredState>> {
         let mut states = BTreeMap::new();
         let Some(topic) = self.topic.existing_for_replay()? else { return Ok(states) };
-        for partition in topic.partitions().iter().filter(|partition| partition.is_made()) {
+        for partition in topic.partitions().iter().filter(|partition| partition.is_materialized()) {
             let (found, error) = match replay(partition) {
                 Err(error) if partition.log().is_ok() => return Err(error),
                 Err(error) => (BTreeMap::new(), Some(error)),
@@ -227,64 +226,66 @@ impl StateLog {
             };
             if let Some(error) = error {
                 let known = found.keys().cloned().collect();
-                self.damaged.lock().insert(partition.name().partition(), Damaged { error, known });
+                self.corrupt
+                    .lock()
+                    .insert(partition.name().partition(), CorruptStatePartition { error, intact_states: known });
             }
             states.extend(found);
         }
         let (unused, used): (BTreeMap<_, _>, _) = states.into_iter().partition(|(_, stored)| stored.is_unused());
-        self.unused = unused.into_iter().map(|(key, stored)| (key, stored.place)).collect();
+        self.unused = unused.into_iter().map(|(key, stored)| (key, stored.progress)).collect();
         Ok(used)
     }
 
     /// Returns the initial epochs for a new share-partition. They continue those of an unused state that Kafka has
     /// written, because Kafka rejects lower epochs.
-    pub(in crate::share) fn first_place(&self, key: &StateKey) -> Place {
+    pub(in crate::share) fn initial_progress(&self, key: &StateKey) -> StateProgress {
         self.unused.get(key).copied().unwrap_or_default()
     }
 
     /// Allows the state of `key` to be overwritten, even if its partition of the state topic is corrupt.
-    pub(in crate::share) fn forgive(&self, key: &StateKey) {
-        for damaged in self.damaged.lock().values_mut() {
-            damaged.known.insert(key.clone());
+    pub(in crate::share) fn allow_overwrite(&self, key: &StateKey) {
+        for corrupt in self.corrupt.lock().values_mut() {
+            corrupt.intact_states.insert(key.clone());
         }
     }
 
     /// Returns whether a partition of the state topic was read completely, so that all of its live states are known.
-    pub(in crate::share) fn is_known(&self, number: i32) -> bool {
-        !self.damaged.lock().contains_key(&number)
+    pub(in crate::share) fn is_intact(&self, number: i32) -> bool {
+        !self.corrupt.lock().contains_key(&number)
     }
 
     /// Returns each corrupt partition of the state topic with its error.
-    pub(in crate::share) fn damage(&self) -> Vec<(TopicPartition, Error)> {
-        let named = |(number, damaged): (&i32, &Damaged)| {
-            (TopicPartition::new(SHARE_STATE_TOPIC, *number), damaged.error.clone())
+    pub(in crate::share) fn corruption(&self) -> Vec<(TopicPartition, Error)> {
+        let named = |(number, corrupt): (&i32, &CorruptStatePartition)| {
+            (TopicPartition::new(SHARE_STATE_TOPIC, *number), corrupt.error.clone())
         };
-        let mut damage: Vec<_> = self.damaged.lock().iter().map(named).collect();
-        damage.sort_by(|(a, _), (b, _)| a.cmp(b));
-        damage
+        let mut corruption: Vec<_> = self.corrupt.lock().iter().map(named).collect();
+        corruption.sort_by(|(a, _), (b, _)| a.cmp(b));
+        corruption
     }
 
     /// Returns the number of the partition that stores the state of `key`, if the topic exists.
-    fn number_of(&self, key: &StateKey) -> Result<Option<i32>> {
-        Ok(self.existing_topic()?.map(|topic| partition_for_group(&key.place(), topic.partition_count())))
+    fn partition_number_of(&self, key: &StateKey) -> Result<Option<i32>> {
+        Ok(self.existing_topic()?.map(|topic| partition_for_group(&key.partitioning_key(), topic.partition_count())))
     }
 
     /// Returns the corruption that has destroyed the state of `key`, assuming that it had a state.
-    fn damage_at(&self, key: &StateKey) -> Option<Error> {
-        let number = match self.number_of(key) {
+    fn corruption_of(&self, key: &StateKey) -> Option<Error> {
+        let number = match self.partition_number_of(key) {
             Ok(number) => number?,
             Err(error) => return Some(error),
         };
-        self.damaged
+        self.corrupt
             .lock()
             .get(&number)
-            .filter(|damaged| !damaged.known.contains(key))
-            .map(|damaged| damaged.error.clone())
+            .filter(|corrupt| !corrupt.intact_states.contains(key))
+            .map(|corrupt| corrupt.error.clone())
     }
 
     /// Determines which states the corruption has destroyed. Called once, after the replay.
-    pub(in crate::share) fn find_lost(&self, coordinator: &Coordinator, may_exist: impl Fn(&Uuid) -> bool) {
-        if self.damaged.lock().is_empty() && self.existing_topic().is_ok() {
+    pub(in crate::share) fn find_lost(&self, coordinator: &GroupCoordinator, may_exist: impl Fn(&Uuid) -> bool) {
+        if self.corrupt.lock().is_empty() && self.existing_topic().is_ok() {
             return;
         }
         let mut lost = BTreeMap::new();
@@ -294,10 +295,10 @@ impl StateLog {
             {
                 let keys =
                     partitions.into_iter().map(|partition| StateKey { group: group.clone(), topic_id, partition });
-                lost.extend(keys.filter(|key| self.damage_at(key).is_some()).map(|key| (key, name.clone())));
+                lost.extend(keys.filter(|key| self.corruption_of(key).is_some()).map(|key| (key, name.clone())));
             }
         }
-        *self.lost.lock() = coordinator.knows_all_groups().then_some(lost);
+        *self.lost.lock() = coordinator.are_all_groups_loaded().then_some(lost);
     }
 
     /// Returns the lost states with the names of their topics, or `None` if any state may be lost.
@@ -306,11 +307,11 @@ impl StateLog {
     }
 
     /// Stops counting states as lost, because they were reset or deleted. Returns whether there were any.
-    pub(in crate::share) fn forget_lost(&self, is_over: impl Fn(&StateKey, &str) -> bool) -> bool {
+    pub(in crate::share) fn clear_lost(&self, is_cleared: impl Fn(&StateKey, &str) -> bool) -> bool {
         let mut lost = self.lost.lock();
         let Some(lost) = lost.as_mut() else { return false };
         let count = lost.len();
-        lost.retain(|key, topic| !is_over(key, topic));
+        lost.retain(|key, topic| !is_cleared(key, topic));
         lost.len() < count
     }
 
@@ -332,34 +333,35 @@ impl StateLog {
     /// The corruption that has destroyed the state.
     pub(in crate::share) fn check(&self, key: &StateKey) -> Result<()> {
         let may_be_lost = self.lost.lock().as_ref().is_none_or(|lost| lost.contains_key(key));
-        if may_be_lost { self.damage_at(key).map_or(Ok(()), Err) } else { Ok(()) }
+        if may_be_lost { self.corruption_of(key).map_or(Ok(()), Err) } else { Ok(()) }
     }
 
     /// Preserves the state of a topic whose metadata file cannot be read.
-    pub(in crate::share) fn keep_orphan(&self, key: StateKey, stored: Stored) {
+    pub(in crate::share) fn keep_orphan(&self, key: StateKey, stored: StoredState) {
         self.orphans.lock().push((key, stored));
     }
 
     /// Returns the size of the orphaned states in a partition.
     pub(in crate::share) fn orphan_bytes(&self, number: i32) -> u64 {
         let orphans = self.orphans.lock();
-        let here = orphans.iter().filter(|(key, _)| self.number_of(key).is_ok_and(|found| found == Some(number)));
-        here.map(|(_, stored)| stored.place.bytes()).sum()
+        let here =
+            orphans.iter().filter(|(key, _)| self.partition_number_of(key).is_ok_and(|found| found == Some(number)));
+        here.map(|(_, stored)| stored.progress.live_bytes()).sum()
     }
 
     /// Appends snapshots of the orphaned states in `log`, so that everything before them can be deleted.
     pub(in crate::share) fn rewrite_orphans(&self, log: &Arc<Partition>, now: Timestamp) -> Result<()> {
         for (key, stored) in self.orphans.lock().iter_mut() {
-            if self.number_of(key)? == Some(log.name().partition()) {
-                let mut writer = StateWriter::new(key.clone(), Arc::clone(log), stored.place);
+            if self.partition_number_of(key)? == Some(log.name().partition()) {
+                let mut writer = StateWriter::new(key.clone(), Arc::clone(log), stored.progress);
                 let content = SnapshotContent {
                     start: stored.start,
                     ranges: stored.ranges(),
                     done_count: 0,
-                    annotations: stored.notes.all(),
+                    annotations: stored.annotations.all(),
                 };
                 writer.snapshot(content, false, now)?;
-                stored.place = writer.place;
+                stored.progress = writer.progress;
             }
         }
         Ok(())
@@ -376,7 +378,7 @@ impl StateLog {
     }
 
     /// Applies this broker's settings to the state topic, which Kafka may have created with different ones.
-    pub(in crate::share) fn correct_settings(&self) {
+    pub(in crate::share) fn apply_topic_config(&self) {
         self.topic.apply_config();
     }
 
@@ -387,7 +389,7 @@ impl StateLog {
     /// Fails if the state of `key` was lost to corruption, or if the partition cannot be created.
     pub(in crate::share) fn partition(&self, key: &StateKey) -> Result<Arc<Partition>> {
         self.check(key)?;
-        self.topic.partition_for(&key.place())
+        self.topic.partition_for(&key.partitioning_key())
     }
 
     pub(in crate::share) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {
@@ -402,7 +404,7 @@ pub(in crate::share) struct SnapshotContent {
     ranges: Vec<StateRange>,
     /// The number of finished records above the start offset.
     done_count: i64,
-    annotations: Vec<Note>,
+    annotations: Vec<Annotation>,
 }
 
 impl SnapshotContent {
@@ -415,9 +417,9 @@ impl SnapshotContent {
     pub(in crate::share) fn capture(in_flight: &InFlight, now: ClockReading) -> Self {
         SnapshotContent {
             start: Some(in_flight.start()),
-            ranges: in_flight.ranges(now),
+            ranges: in_flight.snapshot_ranges(now),
             done_count: in_flight.done_count(),
-            annotations: in_flight.notes().all(),
+            annotations: in_flight.annotations().all(),
         }
     }
 }
@@ -427,31 +429,31 @@ impl SnapshotContent {
 pub(in crate::share) struct StateWriter {
     key: StateKey,
     pub(in crate::share) log: Arc<Partition>,
-    pub(in crate::share) place: Place,
+    pub(in crate::share) progress: StateProgress,
     batch: BatchBuilder,
     buffers: (Vec<u8>, Vec<u8>),
 }
 
 impl StateWriter {
-    pub(in crate::share) fn new(key: StateKey, log: Arc<Partition>, place: Place) -> Self {
-        StateWriter { key, log, place, batch: BatchBuilder::new(), buffers: Default::default() }
+    pub(in crate::share) fn new(key: StateKey, log: Arc<Partition>, progress: StateProgress) -> Self {
+        StateWriter { key, log, progress, batch: BatchBuilder::new(), buffers: Default::default() }
     }
 
     /// Appends an update, and returns the end offset of the log after it.
     pub(in crate::share) fn update(&mut self, update: Update, now: Timestamp) -> Result<Offset> {
         let mut end = 0;
-        for mut part in in_parts(update) {
-            part.snapshot_epoch = self.place.snapshot_epoch;
-            self.add(UPDATE, now, |value| part.encode(value))?;
+        for mut part in split_update(update) {
+            part.snapshot_epoch = self.progress.snapshot_epoch;
+            self.encode_record(UPDATE, now, |value| part.encode(value))?;
             end = self.append()?;
-            self.place.behind += self.buffers.1.len();
+            self.progress.update_bytes += self.buffers.1.len();
         }
         Ok(end)
     }
 
     /// Returns whether the updates have grown large enough for a new snapshot.
-    pub(in crate::share) fn wants_snapshot(&self) -> bool {
-        self.place.snapshot_len.max(SNAPSHOT_AFTER) <= self.place.behind
+    pub(in crate::share) fn needs_snapshot(&self) -> bool {
+        self.progress.snapshot_len.max(MIN_BYTES_BETWEEN_SNAPSHOTS) <= self.progress.update_bytes
     }
 
     /// Appends a snapshot, and returns the end offset of the log after it. `is_reset` increments the state epoch,
@@ -465,11 +467,13 @@ impl StateWriter {
         let SnapshotContent { start, ranges, done_count, annotations } = content;
         let mut chunks = ranges.chunks(RANGES_MAX).map(<[StateRange]>::to_vec);
         let ranges = chunks.next().unwrap_or_default();
-        let parts: Vec<_> =
-            chunks.map(|ranges| Update { ranges, ..Update::default() }).chain(note_parts(&annotations)).collect();
-        let snapshot_epoch = self.place.snapshot_epoch.wrapping_add(1);
-        let state_epoch = self.place.state_epoch.wrapping_add(i32::from(is_reset));
-        let created = if self.place.created == 0 { now } else { self.place.created };
+        let parts: Vec<_> = chunks
+            .map(|ranges| Update { ranges, ..Update::default() })
+            .chain(annotation_updates(&annotations))
+            .collect();
+        let snapshot_epoch = self.progress.snapshot_epoch.wrapping_add(1);
+        let state_epoch = self.progress.state_epoch.wrapping_add(i32::from(is_reset));
+        let created = if self.progress.created == 0 { now } else { self.progress.created };
         let snapshot = Snapshot {
             snapshot_epoch,
             state_epoch,
@@ -479,31 +483,31 @@ impl StateWriter {
             written: now,
             ranges,
             done_count: Some(i32::try_from(done_count).unwrap_or(i32::MAX)),
-            parts_behind: i32::try_from(parts.len()).unwrap_or(i32::MAX),
+            continuation_count: i32::try_from(parts.len()).unwrap_or(i32::MAX),
         };
-        self.add(SNAPSHOT, now, |value| snapshot.encode(value))?;
+        self.encode_record(SNAPSHOT, now, |value| snapshot.encode(value))?;
         let mut end = self.append()?;
         let mut snapshot_len = self.buffers.1.len();
         for part in parts {
             let part = Update { snapshot_epoch, ..part };
-            self.add(UPDATE, now, |value| part.encode(value))?;
+            self.encode_record(UPDATE, now, |value| part.encode(value))?;
             end = self.append()?;
             snapshot_len += self.buffers.1.len();
         }
-        self.place = Place { snapshot_epoch, state_epoch, created, snapshot_len, behind: 0 };
+        self.progress = StateProgress { snapshot_epoch, state_epoch, created, snapshot_len, update_bytes: 0 };
         Ok(end)
     }
 
     /// Appends a tombstone that deletes the state, and returns the end offset of the log after it.
-    pub(in crate::share) fn forget(&mut self, now: Timestamp) -> Result<Offset> {
+    pub(in crate::share) fn write_tombstone(&mut self, now: Timestamp) -> Result<Offset> {
         self.batch.clear();
         self.buffers.0.clear();
-        self.key.encode(SNAPSHOT, &mut self.buffers.0).map_err(too_long)?;
+        self.key.encode(SNAPSHOT, &mut self.buffers.0).map_err(too_long_error)?;
         self.batch.push(now, Some(&self.buffers.0), None, std::iter::empty());
         self.append()
     }
 
-    fn add(
+    fn encode_record(
         &mut self,
         record_type: i16,
         now: Timestamp,
@@ -512,7 +516,7 @@ impl StateWriter {
         let (key, value) = &mut self.buffers;
         key.clear();
         value.clear();
-        self.key.encode(record_type, key).and_then(|()| encode(value)).map_err(too_long)?;
+        self.key.encode(record_type, key).and_then(|()| encode(value)).map_err(too_long_error)?;
         self.batch.clear();
         self.batch.push(now, Some(key), Some(value), std::iter::empty());
         Ok(())
@@ -529,10 +533,10 @@ impl StateWriter {
 
 /// Splits an update into records of bounded size. Only the last one advances the start offset, because a reader
 /// discards the ranges below it, and a later part may fail to be written.
-fn in_parts(mut update: Update) -> Vec<Update> {
+fn split_update(mut update: Update) -> Vec<Update> {
     // Annotations are written first, so that no record is archived without its failure reason.
-    let notes = update.notes.drain(..update.notes.len().saturating_sub(NOTES_MAX));
-    let mut parts: Vec<_> = note_parts(notes.as_slice()).collect();
+    let notes = update.annotations.drain(..update.annotations.len().saturating_sub(ANNOTATIONS_MAX));
+    let mut parts: Vec<_> = annotation_updates(notes.as_slice()).collect();
     drop(notes);
     let ranges = update.ranges.drain(..update.ranges.len().saturating_sub(1) / RANGES_MAX * RANGES_MAX);
     let chunks = ranges.as_slice().chunks(RANGES_MAX);
@@ -542,11 +546,11 @@ fn in_parts(mut update: Update) -> Vec<Update> {
     parts
 }
 
-fn note_parts(notes: &[Note]) -> impl Iterator<Item = Update> + '_ {
-    notes.chunks(NOTES_MAX).map(|notes| Update { notes: notes.to_vec(), ..Update::default() })
+fn annotation_updates(notes: &[Annotation]) -> impl Iterator<Item = Update> + '_ {
+    notes.chunks(ANNOTATIONS_MAX).map(|notes| Update { annotations: notes.to_vec(), ..Update::default() })
 }
 
-fn too_long(cause: crate::primitive::TooLong) -> Error {
+fn too_long_error(cause: crate::primitive::TooLong) -> Error {
     Error::illegal_argument(format!("cannot encode the state of the share group: {cause}"))
 }
 
@@ -554,29 +558,29 @@ fn too_long(cause: crate::primitive::TooLong) -> Error {
 /// states that have a snapshot after the corruption.
 ///
 /// Another process may write the partition meanwhile, and delete records that newer snapshots have superseded.
-pub(in crate::share) fn replay(partition: &Partition) -> Result<(BTreeMap<StateKey, Stored>, Option<Error>)> {
+pub(in crate::share) fn replay(partition: &Partition) -> Result<(BTreeMap<StateKey, StoredState>, Option<Error>)> {
     let mut replayed = ReplayedStates::default();
     match topic::replay(partition, &mut 0, &mut replayed) {
-        Err(error) if replayed.skipped < DAMAGED_MAX => return Err(error),
+        Err(error) if replayed.skipped < SKIPPED_CORRUPT_MAX => return Err(error),
         _ => {}
     }
-    let ReplayedStates { mut states, mut damage, .. } = replayed;
+    let ReplayedStates { mut states, mut corruption, .. } = replayed;
     if let Err(error) = partition.log()?.check_end() {
         states.clear();
-        damage.get_or_insert(error);
+        corruption.get_or_insert(error);
     }
-    Ok((states, damage))
+    Ok((states, corruption))
 }
 
 /// The maximum number of corrupt offsets that a replay skips while it searches for readable records.
-const DAMAGED_MAX: usize = 100_000;
+const SKIPPED_CORRUPT_MAX: usize = 100_000;
 
 /// The states that the replay of one partition has found so far.
 #[derive(Default)]
 struct ReplayedStates {
-    states: BTreeMap<StateKey, Stored>,
+    states: BTreeMap<StateKey, StoredState>,
     /// The first corruption that the replay met.
-    damage: Option<Error>,
+    corruption: Option<Error>,
     /// The number of corrupt offsets that were skipped.
     skipped: usize,
 }
@@ -586,7 +590,7 @@ impl Replay for ReplayedStates {
         let key = record.key().unwrap_or_default();
         match StateRecord::decode(key, record.value()).map_err(|malformed| malformed.to_string())? {
             // The snapshot that this update changes was lost.
-            StateRecord::Update(key, _) if self.damage.is_some() && !self.states.contains_key(&key) => {}
+            StateRecord::Update(key, _) if self.corruption.is_some() && !self.states.contains_key(&key) => {}
             decoded => apply(&mut self.states, decoded, record.value().map_or(0, <[u8]>::len), record.timestamp()),
         }
         Ok(())
@@ -596,8 +600,8 @@ impl Replay for ReplayedStates {
     fn on_corruption(&mut self, error: Error) -> Result<()> {
         self.states.clear();
         self.skipped += 1;
-        let first = self.damage.get_or_insert(error);
-        if self.skipped < DAMAGED_MAX { Ok(()) } else { Err(first.clone()) }
+        let first = self.corruption.get_or_insert(error);
+        if self.skipped < SKIPPED_CORRUPT_MAX { Ok(()) } else { Err(first.clone()) }
     }
 
     /// Starts again, because records are deleted only after every state has a later snapshot.
@@ -606,23 +610,23 @@ impl Replay for ReplayedStates {
     }
 }
 
-fn apply(states: &mut BTreeMap<StateKey, Stored>, record: StateRecord, len: usize, written: Timestamp) {
+fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len: usize, written: Timestamp) {
     match record {
         StateRecord::Skipped => {}
         StateRecord::Snapshot(key, None) => _ = states.remove(&key),
         StateRecord::Snapshot(key, Some(snapshot)) => {
-            let mut stored = Stored::default();
+            let mut stored = StoredState::default();
             stored.apply(&snapshot.ranges, snapshot.start, written);
-            stored.place = Place {
+            stored.progress = StateProgress {
                 snapshot_epoch: snapshot.snapshot_epoch,
                 state_epoch: snapshot.state_epoch,
                 created: snapshot.created,
                 snapshot_len: len,
-                behind: 0,
+                update_bytes: 0,
             };
             match states.get_mut(&key) {
-                Some(former) if 0 < snapshot.parts_behind => {
-                    former.unfinished = Some((Box::new(stored), snapshot.parts_behind));
+                Some(previous) if 0 < snapshot.continuation_count => {
+                    previous.incomplete_snapshot = Some((Box::new(stored), snapshot.continuation_count));
                 }
                 // Without a previous state, even an incomplete snapshot is better than nothing.
                 _ => _ = states.insert(key, stored),
@@ -630,21 +634,21 @@ fn apply(states: &mut BTreeMap<StateKey, Stored>, record: StateRecord, len: usiz
         }
         StateRecord::Update(key, update) => {
             let state = states.entry(key).or_default();
-            if let Some((next, parts)) = &mut state.unfinished
-                && next.place.snapshot_epoch == update.snapshot_epoch
+            if let Some((next, parts)) = &mut state.incomplete_snapshot
+                && next.progress.snapshot_epoch == update.snapshot_epoch
             {
                 next.apply_update(update, written);
-                next.place.snapshot_len += len;
+                next.progress.snapshot_len += len;
                 *parts -= 1;
                 if *parts == 0
-                    && let Some((next, _)) = state.unfinished.take()
+                    && let Some((next, _)) = state.incomplete_snapshot.take()
                 {
                     *state = *next;
                 }
                 return;
             }
             state.apply_update(update, written);
-            state.place.behind += len;
+            state.progress.update_bytes += len;
         }
     }
 }

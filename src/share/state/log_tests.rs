@@ -9,12 +9,12 @@ use crate::types::TopicPartition;
 
 #[test]
 fn partly_written_update_does_not_advance_the_start_offset() {
-    let range = |first, state| StateRange { first, last: first, state, count: 1, not_before: None };
+    let range = |first, state| StateRange { first, last: first, state, delivery_count: 1, not_before: None };
     let done: Vec<_> = (1..100_000).step_by(2).map(|first| range(first, RecordState::Acknowledged)).collect();
-    let mut stored = Stored::default();
+    let mut stored = StoredState::default();
     stored.apply(&done, Some(0), 0);
     let others = (0..100_000).step_by(2).map(|first| range(first, RecordState::Archived)).collect();
-    let parts = in_parts(Update { start: Some(100_000), ranges: others, done_count: Some(0), ..Update::default() });
+    let parts = split_update(Update { start: Some(100_000), ranges: others, done_count: Some(0), ..Update::default() });
     let (last, parts) = parts.split_last().unwrap();
     assert!(parts.len() == 2 && parts.iter().chain([last]).all(|part| part.ranges.len() <= RANGES_MAX));
     for part in parts {
@@ -23,7 +23,7 @@ fn partly_written_update_does_not_advance_the_start_offset() {
     assert!(done.iter().all(|range| stored.ranges.find(range.first) == Some((range.first, *range))));
     stored.apply(&last.ranges, last.start, 0);
     assert_eq!((stored.start, stored.ranges.len()), (Some(100_000), 0));
-    assert_eq!(in_parts(Update::default()), [Update::default()]);
+    assert_eq!(split_update(Update::default()), [Update::default()]);
 }
 
 /// Uses so many ranges that the snapshot spans several records.
@@ -32,7 +32,13 @@ fn truncated_snapshot_loads_as_either_the_old_or_the_new_state() {
     const NAME: &str = "00000000000000000000.log";
     let ranges = |step| {
         let firsts = (0..60_000).step_by(step);
-        let range = |first| StateRange { first, last: first, state: RecordState::Archived, count: 1, not_before: None };
+        let range = |first| StateRange {
+            first,
+            last: first,
+            state: RecordState::Archived,
+            delivery_count: 1,
+            not_before: None,
+        };
         firsts.map(range).collect::<Vec<_>>()
     };
     let dir = tempfile::tempdir().unwrap();
@@ -42,7 +48,7 @@ fn truncated_snapshot_loads_as_either_the_old_or_the_new_state() {
     let broker = Broker::open_with(dir.path(), settings.clone()).unwrap();
     let log = StateLog::new(&broker.engine().topics, &settings);
     let key = StateKey { group: "g".to_owned(), topic_id: Uuid::from_u128(7), partition: 0 };
-    let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), Place::default());
+    let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), StateProgress::default());
     writer.snapshot(SnapshotContent { ranges: ranges(3), ..SnapshotContent::starting_at(0) }, false, 0).unwrap();
     writer.update(Update { start: Some(6), ..Update::default() }, 0).unwrap();
     let old = writer.log.size().unwrap();

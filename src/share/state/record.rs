@@ -9,7 +9,7 @@
 //! A range consists of first offset and last offset i64, state i8, delivery count i16, and tag 100: the earliest time
 //! of the next delivery, i64, 0 for immediately. Kafka ignores tags 100 and 101.
 //!
-//! Tag 101 is an array. Each [annotation](Note) consists of first offset and last offset i64, and kind i8. Kind 0 is
+//! Tag 101 is an array. Each [annotation](Annotation) consists of first offset and last offset i64, and kind i8. Kind 0 is
 //! followed by the failure reason as a string. Kind 1 is followed by the number of exempted deliveries and the delivery
 //! count of the last one, both i16. The annotations of a snapshot are stored in its continuation updates.
 
@@ -18,7 +18,7 @@ use std::fmt;
 
 use uuid::Uuid;
 
-use super::annotations::{Excuse, Fact, Note};
+use super::annotations::{Annotation, AnnotationKind, CrashExemption};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::types::{Offset, Timestamp};
 
@@ -48,7 +48,7 @@ pub(crate) struct StateRange {
     pub(crate) last: Offset,
     pub(crate) state: RecordState,
     /// The number of deliveries that have started.
-    pub(crate) count: i16,
+    pub(crate) delivery_count: i16,
     /// The earliest time of the next delivery, or 0 for immediately. For an available record, `None` means that its
     /// last delivery has no recorded end.
     pub(crate) not_before: Option<Timestamp>,
@@ -67,7 +67,7 @@ pub(crate) struct Snapshot {
     /// The number of finished records above the start offset, or `None` if the writer did not store it.
     pub(crate) done_count: Option<i32>,
     /// The number of following updates that continue this snapshot. The snapshot is incomplete without them.
-    pub(crate) parts_behind: i32,
+    pub(crate) continuation_count: i32,
 }
 
 /// An incremental change to the state of a share-partition (Kafka's `ShareUpdateValue`).
@@ -78,7 +78,7 @@ pub(crate) struct Update {
     pub(crate) start: Option<Offset>,
     pub(crate) ranges: Vec<StateRange>,
     pub(crate) done_count: Option<i32>,
-    pub(crate) notes: Vec<Note>,
+    pub(crate) annotations: Vec<Annotation>,
 }
 
 /// A decoded record of the topic `__share_group_state`.
@@ -148,8 +148,8 @@ impl RecordState {
 
 impl StateKey {
     /// Returns the string that is hashed, like a group id, to choose this key's partition of the state topic.
-    pub(in crate::share) fn place(&self) -> String {
-        format!("{}:{}:{}", self.group, crate::topic::id_text(self.topic_id), self.partition)
+    pub(in crate::share) fn partitioning_key(&self) -> String {
+        format!("{}:{}:{}", self.group, crate::topic::encode_topic_id(self.topic_id), self.partition)
     }
 
     pub(crate) fn encode(&self, record_type: i16, key: &mut Vec<u8>) -> Result<(), TooLong> {
@@ -191,15 +191,15 @@ impl Snapshot {
         writer.i64(self.created);
         writer.i64(self.written);
         encode_ranges(&self.ranges, &mut writer)?;
-        let (done, parts) = (self.done_count.unwrap_or(-1).to_be_bytes(), self.parts_behind.to_be_bytes());
-        let tags: [(u32, &[u8]); 2] = [(DONE_COUNT, &done), (OURS, &parts)];
-        let has = [self.done_count.is_some(), self.parts_behind != 0];
+        let (done, parts) = (self.done_count.unwrap_or(-1).to_be_bytes(), self.continuation_count.to_be_bytes());
+        let tags: [(u32, &[u8]); 2] = [(DONE_COUNT_TAG, &done), (EXTENSION_TAG, &parts)];
+        let has = [self.done_count.is_some(), self.continuation_count != 0];
         let tags: Vec<_> = tags.into_iter().zip(has).filter(|(_, has)| *has).map(|(tag, _)| tag).collect();
         writer.end_of_struct(&tags)
     }
 
     fn decode(value: &[u8]) -> Result<Self, MalformedState> {
-        let mut reader = begin(value)?;
+        let mut reader = value_reader(value)?;
         let mut snapshot = Snapshot {
             snapshot_epoch: reader.i32()?,
             state_epoch: reader.i32()?,
@@ -209,12 +209,12 @@ impl Snapshot {
             written: reader.i64()?,
             ranges: decode_ranges(&mut reader)?,
             done_count: None,
-            parts_behind: 0,
+            continuation_count: 0,
         };
         reader.end_of_struct(|tag, bytes| {
             match tag {
-                DONE_COUNT => snapshot.done_count = Reader::tagged(bytes).optional_i32()?,
-                OURS => snapshot.parts_behind = Reader::tagged(bytes).i32()?,
+                DONE_COUNT_TAG => snapshot.done_count = Reader::tagged(bytes).optional_i32()?,
+                EXTENSION_TAG => snapshot.continuation_count = Reader::tagged(bytes).i32()?,
                 _ => {}
             }
             Ok(())
@@ -233,35 +233,35 @@ impl Update {
         writer.optional_i64(self.start);
         encode_ranges(&self.ranges, &mut writer)?;
         let done = self.done_count.map(i32::to_be_bytes);
-        let done = done.as_ref().map(|count| (DONE_COUNT, count.as_slice()));
-        if self.notes.is_empty() {
+        let done = done.as_ref().map(|count| (DONE_COUNT_TAG, count.as_slice()));
+        if self.annotations.is_empty() {
             return writer.end_of_struct(done.as_slice());
         }
-        let notes = encode_notes(&self.notes)?;
-        writer.end_of_struct(&done.into_iter().chain([(NOTES, notes.as_slice())]).collect::<Vec<_>>())
+        let annotations = encode_annotations(&self.annotations)?;
+        writer.end_of_struct(&done.into_iter().chain([(ANNOTATIONS_TAG, annotations.as_slice())]).collect::<Vec<_>>())
     }
 
     fn decode(value: &[u8]) -> Result<Self, MalformedState> {
-        let mut reader = begin(value)?;
+        let mut reader = value_reader(value)?;
         let mut update = Update {
             snapshot_epoch: reader.i32()?,
             leader_epoch: reader.i32()?,
             start: start(reader.i64()?),
             ranges: decode_ranges(&mut reader)?,
             done_count: None,
-            notes: Vec::new(),
+            annotations: Vec::new(),
         };
-        let mut notes = None;
+        let mut annotations = None;
         reader.end_of_struct(|tag, bytes| {
             match tag {
-                DONE_COUNT => update.done_count = Reader::tagged(bytes).optional_i32()?,
-                NOTES => notes = Some(bytes),
+                DONE_COUNT_TAG => update.done_count = Reader::tagged(bytes).optional_i32()?,
+                ANNOTATIONS_TAG => annotations = Some(bytes),
                 _ => {}
             }
             Ok(())
         })?;
         reader.end()?;
-        update.notes = notes.map(decode_notes).transpose()?.unwrap_or_default();
+        update.annotations = annotations.map(decode_annotations).transpose()?.unwrap_or_default();
         Ok(update)
     }
 }
@@ -270,7 +270,7 @@ fn start(offset: Offset) -> Option<Offset> {
     (0 <= offset).then_some(offset)
 }
 
-fn begin(value: &[u8]) -> Result<Reader<'_>, MalformedState> {
+fn value_reader(value: &[u8]) -> Result<Reader<'_>, MalformedState> {
     let mut reader = Reader::new(value);
     let version = reader.i16()?;
     if version != VERSION {
@@ -286,9 +286,9 @@ fn encode_ranges(ranges: &[StateRange], writer: &mut Writer<'_>) -> Result<(), T
         writer.i64(range.first);
         writer.i64(range.last);
         writer.i8(range.state.id());
-        writer.i16(range.count);
+        writer.i16(range.delivery_count);
         match range.not_before {
-            Some(time) => writer.end_of_struct(&[(OURS, &time.to_be_bytes())])?,
+            Some(time) => writer.end_of_struct(&[(EXTENSION_TAG, &time.to_be_bytes())])?,
             None => writer.end_of_struct(&[])?,
         }
     }
@@ -302,7 +302,7 @@ fn decode_ranges(reader: &mut Reader<'_>) -> Result<Vec<StateRange>, MalformedSt
         let (state, count) = (RecordState::from_id(reader.i8()?)?, reader.i16()?);
         let mut not_before = None;
         reader.end_of_struct(|tag, bytes| {
-            if tag == OURS {
+            if tag == EXTENSION_TAG {
                 not_before = Some(Reader::tagged(bytes).i64()?);
             }
             Ok(())
@@ -310,25 +310,25 @@ fn decode_ranges(reader: &mut Reader<'_>) -> Result<Vec<StateRange>, MalformedSt
         if first < 0 || last < first || last == Offset::MAX || count < 0 {
             return Err(MalformedState::BadRange(first));
         }
-        ranges.push(StateRange { first, last, state, count, not_before });
+        ranges.push(StateRange { first, last, state, delivery_count: count, not_before });
     }
     Ok(ranges)
 }
 
-fn encode_notes(notes: &[Note]) -> Result<Vec<u8>, TooLong> {
+fn encode_annotations(notes: &[Annotation]) -> Result<Vec<u8>, TooLong> {
     let mut bytes = Vec::new();
     let mut writer = Writer::new(&mut bytes, Encoding::Flexible);
     writer.array_count(notes.len())?;
     for note in notes {
         writer.i64(note.first);
         writer.i64(note.last);
-        match &note.fact {
-            Fact::Reason(reason) => {
-                writer.i8(REASON);
+        match &note.kind {
+            AnnotationKind::Reason(reason) => {
+                writer.i8(KIND_REASON);
                 writer.string(reason)?;
             }
-            Fact::Excuse(excuse) => {
-                writer.i8(EXCUSE);
+            AnnotationKind::CrashExemption(excuse) => {
+                writer.i8(KIND_EXEMPTION);
                 writer.i16(excuse.crashes);
                 writer.i16(excuse.delivery);
             }
@@ -337,19 +337,22 @@ fn encode_notes(notes: &[Note]) -> Result<Vec<u8>, TooLong> {
     Ok(bytes)
 }
 
-fn decode_notes(bytes: &[u8]) -> Result<Vec<Note>, MalformedState> {
+fn decode_annotations(bytes: &[u8]) -> Result<Vec<Annotation>, MalformedState> {
     let (mut reader, mut notes) = (Reader::tagged(bytes), Vec::new());
     for _ in 0..reader.array_count()? {
         let (first, last) = (reader.i64()?, reader.i64()?);
         let fact = match reader.i8()? {
-            REASON => Fact::Reason(reader.string()?.into()),
-            EXCUSE => Fact::Excuse(Excuse { crashes: reader.i16()?.max(0), delivery: reader.i16()? }),
+            KIND_REASON => AnnotationKind::Reason(reader.string()?.into()),
+            KIND_EXEMPTION => AnnotationKind::CrashExemption(CrashExemption {
+                crashes: reader.i16()?.max(0),
+                delivery: reader.i16()?,
+            }),
             kind => return Err(MalformedState::UnknownState(kind)),
         };
         if first < 0 || last < first || last == Offset::MAX {
             return Err(MalformedState::BadRange(first));
         }
-        notes.push(Note { first, last, fact });
+        notes.push(Annotation { first, last, kind: fact });
     }
     Ok(notes)
 }
@@ -357,13 +360,13 @@ fn decode_notes(bytes: &[u8]) -> Result<Vec<Note>, MalformedState> {
 pub(in crate::share) const SNAPSHOT: i16 = 0;
 pub(in crate::share) const UPDATE: i16 = 1;
 const VERSION: i16 = 0;
-const DONE_COUNT: u32 = 0;
+const DONE_COUNT_TAG: u32 = 0;
 /// The tag of this crate's extension fields, which Kafka ignores.
-const OURS: u32 = 100;
-const NOTES: u32 = 101;
+const EXTENSION_TAG: u32 = 100;
+const ANNOTATIONS_TAG: u32 = 101;
 /// The kinds of annotations.
-const REASON: i8 = 0;
-const EXCUSE: i8 = 1;
+const KIND_REASON: i8 = 0;
+const KIND_EXEMPTION: i8 = 1;
 
 #[cfg(test)]
 #[path = "record_tests.rs"]
@@ -388,16 +391,16 @@ mod tests {
     fn encoded(record: &StateRecord) -> (Vec<u8>, Option<Vec<u8>>) {
         let (mut key, mut value) = (Vec::new(), Vec::new());
         match record {
-            StateRecord::Snapshot(about, None) => {
-                about.encode(SNAPSHOT, &mut key).unwrap();
+            StateRecord::Snapshot(state_key, None) => {
+                state_key.encode(SNAPSHOT, &mut key).unwrap();
                 return (key, None);
             }
-            StateRecord::Snapshot(about, Some(snapshot)) => {
-                about.encode(SNAPSHOT, &mut key).unwrap();
+            StateRecord::Snapshot(state_key, Some(snapshot)) => {
+                state_key.encode(SNAPSHOT, &mut key).unwrap();
                 snapshot.encode(&mut value).unwrap();
             }
-            StateRecord::Update(about, update) => {
-                about.encode(UPDATE, &mut key).unwrap();
+            StateRecord::Update(state_key, update) => {
+                state_key.encode(UPDATE, &mut key).unwrap();
                 update.encode(&mut value).unwrap();
             }
             StateRecord::Skipped => unreachable!("skipped records are never encoded"),
@@ -406,30 +409,30 @@ mod tests {
     }
 
     fn sample_update(not_before: Option<Timestamp>) -> Update {
-        let range = StateRange { first: 7, last: 9, state: RecordState::Available, count: 2, not_before };
+        let range = StateRange { first: 7, last: 9, state: RecordState::Available, delivery_count: 2, not_before };
         Update { snapshot_epoch: 1, start: Some(5), ranges: vec![range], done_count: Some(0), ..Update::default() }
     }
 
     #[test]
     fn encoding_matches_kafka_byte_for_byte() {
-        let place = "00 02 67 31 00 11 22 33 44 55 66 77 88 99 aa bb cc dd ee ff 00 00 00 03";
+        let key_hex = "00 02 67 31 00 11 22 33 44 55 66 77 88 99 aa bb cc dd ee ff 00 00 00 03";
         let snapshot =
             Snapshot { state_epoch: 1, created: 1_700_000_000_000, written: 1_700_000_000_000, ..Snapshot::default() };
-        let of_snapshot = "00 00 00 00 00 00 00 00 00 01 00 00 00 00 ff ff ff ff ff ff ff ff 00 00 01 8b cf e5 68 00 \
+        let snapshot_hex = "00 00 00 00 00 00 00 00 00 01 00 00 00 00 ff ff ff ff ff ff ff ff 00 00 01 8b cf e5 68 00 \
              00 00 01 8b cf e5 68 00 01 00";
-        let of_update = "00 00 00 00 00 01 00 00 00 00 00 00 00 00 00 00 00 05 02 00 00 00 00 00 00 00 07 \
+        let update_hex = "00 00 00 00 00 01 00 00 00 00 00 00 00 00 00 00 00 05 02 00 00 00 00 00 00 00 07 \
              00 00 00 00 00 00 00 09 00 00 02 00 01 00 04 00 00 00 00";
-        let of_postponed = of_update.replace("00 02 00 01 00 04", "00 02 01 64 08 00 00 01 8b cf e5 68 00 01 00 04");
+        let postponed_hex = update_hex.replace("00 02 00 01 00 04", "00 02 01 64 08 00 00 01 8b cf e5 68 00 01 00 04");
         for (record, key_type, value, len) in [
-            (StateRecord::Snapshot(key(), Some(snapshot)), "00 00", of_snapshot, 40),
-            (StateRecord::Update(key(), sample_update(None)), "00 01", of_update, 46),
-            (StateRecord::Update(key(), sample_update(Some(1_700_000_000_000))), "00 01", &of_postponed, 56),
+            (StateRecord::Snapshot(key(), Some(snapshot)), "00 00", snapshot_hex, 40),
+            (StateRecord::Update(key(), sample_update(None)), "00 01", update_hex, 46),
+            (StateRecord::Update(key(), sample_update(Some(1_700_000_000_000))), "00 01", &postponed_hex, 56),
         ] {
-            let expected = (bytes(&format!("{key_type} {place}")), Some(bytes(value)));
+            let expected = (bytes(&format!("{key_type} {key_hex}")), Some(bytes(value)));
             assert_eq!((encoded(&record), expected.1.as_ref().map(Vec::len)), (expected.clone(), Some(len)));
             assert_eq!(StateRecord::decode(&expected.0, expected.1.as_deref()), Ok(record));
         }
-        assert_eq!(key().place(), "g1:ABEiM0RVZneImaq7zN3u_w:3");
+        assert_eq!(key().partitioning_key(), "g1:ABEiM0RVZneImaq7zN3u_w:3");
     }
 
     #[test]
@@ -451,7 +454,13 @@ mod tests {
     fn any_range() -> impl Strategy<Value = StateRange> {
         let states = prop::sample::select(RecordState::ALL.to_vec());
         (0..1_000_000_i64, 0..1000_i64, states, 0..i16::MAX, any::<Option<i64>>()).prop_map(
-            |(first, len, state, count, not_before)| StateRange { first, last: first + len, state, count, not_before },
+            |(first, len, state, count, not_before)| StateRange {
+                first,
+                last: first + len,
+                state,
+                delivery_count: count,
+                not_before,
+            },
         )
     }
 
@@ -464,17 +473,17 @@ mod tests {
             start in prop::option::of(0..i64::MAX),
             numbers in any::<[i32; 3]>(),
             done_count in prop::option::of(0..i32::MAX),
-            parts_behind in 0..3,
+            continuation_count in 0..3,
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
         ) {
             let [snapshot_epoch, state_epoch, leader_epoch] = numbers;
-            let facts = [Fact::Reason("größe".into()), Fact::Excuse(Excuse { crashes: 2, delivery: 3 })];
-            let note = |(range, fact): (&StateRange, Fact)| Note { first: range.first, last: range.last, fact };
+            let facts = [AnnotationKind::Reason("größe".into()), AnnotationKind::CrashExemption(CrashExemption { crashes: 2, delivery: 3 })];
+            let note = |(range, fact): (&StateRange, AnnotationKind)| Annotation { first: range.first, last: range.last, kind: fact };
             let notes = ranges.iter().zip(facts).map(note).collect();
-            let update = Update { snapshot_epoch, leader_epoch, start, ranges: ranges.clone(), done_count, notes };
+            let update = Update { snapshot_epoch, leader_epoch, start, ranges: ranges.clone(), done_count, annotations: notes };
             let snapshot = Snapshot {
-                snapshot_epoch, state_epoch, leader_epoch, start, created: 1, written: 2, ranges, done_count, parts_behind,
+                snapshot_epoch, state_epoch, leader_epoch, start, created: 1, written: 2, ranges, done_count, continuation_count,
             };
             for record in [
                 StateRecord::Update(key(), update),

@@ -28,7 +28,7 @@ fn text(record: &StateRecord) -> String {
         StateRecord::Skipped => panic!("{record:?}"),
     };
     let StateKey { group, topic_id, partition } = key;
-    let id = crate::topic::id_text(*topic_id);
+    let id = crate::topic::encode_topic_id(*topic_id);
     let key = format!(r#""groupId":"{group}","topicId":"{id}","partition":{partition}"#);
     format!(r#"{{"key":{{"type":{record_type},"data":{{{key}}}}},"value":{value}}}"#)
 }
@@ -36,7 +36,7 @@ fn text(record: &StateRecord) -> String {
 fn value_text(epochs: &str, start: Option<Offset>, done: Option<i32>, times: &str, ranges: &[StateRange]) -> String {
     let start = start.unwrap_or(-1);
     let done = done.map_or(String::new(), |done| format!(r#","deliveryCompleteCount":{done}"#));
-    let range = |StateRange { first, last, state, count, .. }: &StateRange| {
+    let range = |StateRange { first, last, state, delivery_count: count, .. }: &StateRange| {
         let state = state.id();
         format!(r#"{{"firstOffset":{first},"lastOffset":{last},"deliveryState":{state},"deliveryCount":{count}}}"#)
     };
@@ -73,11 +73,11 @@ fn records_written_by_kafka_decode_and_reencode_identically() {
         }
         let record = StateRecord::decode(&key, value.as_deref()).unwrap();
         assert_eq!(text(&record), expected);
-        let is_of_now = version == "now"; // later versions may have more fields
-        if is_of_now {
+        let is_current_version = version == "now"; // later versions may have more fields
+        if is_current_version {
             assert_eq!(encoded(&record), (key, value), "{expected}");
         }
-        counts[usize::from(is_of_now)] += 1;
+        counts[usize::from(is_current_version)] += 1;
     }
     assert_eq!(counts, [10, 30]);
 }

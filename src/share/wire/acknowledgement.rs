@@ -1,8 +1,8 @@
 //! Acknowledgements from remote members, which identify records only by their offsets.
 
 use crate::error::{Error, Result};
-use crate::share::in_flight::Part;
-use crate::share::partition::{SharePartition, Verdict};
+use crate::share::in_flight::DeliveryRange;
+use crate::share::partition::{AckAction, SharePartition};
 use crate::topic::PendingWrite;
 use crate::types::Offset;
 
@@ -24,11 +24,11 @@ const RENEW: i8 = 4;
 
 impl Acknowledgement {
     /// Returns whether the offsets and types are valid, as in `KafkaApis.validateAcknowledgementBatches`.
-    fn holds(&self, may_renew: bool) -> bool {
+    fn is_valid(&self, may_renew: bool) -> bool {
         let known = GAP..=if may_renew { RENEW } else { REJECT };
         (0 <= self.first && self.first <= self.last && self.last < Offset::MAX)
             && (self.types.len() == 1 || usize::try_from(self.last - self.first + 1) == Ok(self.types.len()))
-            && self.types.iter().all(|said| known.contains(said))
+            && self.types.iter().all(|ack_type| known.contains(ack_type))
     }
 
     /// Returns the first offset, last offset and type of each run of offsets with the same acknowledge type.
@@ -46,48 +46,48 @@ impl SharePartition {
     ///
     /// # Errors
     ///
-    /// `IllegalArgument` for malformed acknowledgements, and the errors of [`end`](SharePartition::end).
+    /// `IllegalArgument` for malformed acknowledgements, and the errors of [`end_deliveries`](SharePartition::end_deliveries).
     pub(super) fn acknowledge(
         &self,
         holder: u32,
-        said: &[Acknowledgement],
+        acks: &[Acknowledgement],
         may_renew: bool,
     ) -> Result<Option<PendingWrite>> {
-        if !said.iter().all(|one| one.holds(may_renew)) || !said.is_sorted_by(|one, next| one.last < next.first) {
+        if !acks.iter().all(|one| one.is_valid(may_renew)) || !acks.is_sorted_by(|one, next| one.last < next.first) {
             let reason =
                 "acknowledgements must be in offset order, and have either one valid type or one for each offset";
             return Err(Error::illegal_argument(reason).in_partition(self.name()));
         }
-        let lock = self.group.rules().map(|rules| rules.lock).unwrap_or_default();
-        let mut verdicts = Vec::new();
-        for (part, said) in self.parts_of(holder, said)? {
-            match said {
+        let lock = self.group.rules().map(|rules| rules.lock_duration).unwrap_or_default();
+        let mut actions = Vec::new();
+        for (part, acks) in self.acquired_ranges_of(holder, acks)? {
+            match acks {
                 RENEW => self.renew(part, lock)?,
-                RELEASE => verdicts.push((part, Verdict::Release)),
-                REJECT => verdicts.push((part, Verdict::Reject("the consumer rejected it".to_owned()))),
-                _ => verdicts.push((part, Verdict::Accept)), // or a gap: compaction removed the record before it was sent
+                RELEASE => actions.push((part, AckAction::Release)),
+                REJECT => actions.push((part, AckAction::Reject("the consumer rejected it".to_owned()))),
+                _ => actions.push((part, AckAction::Accept)), // or a gap: compaction removed the record before it was sent
             }
         }
-        self.end(verdicts)?.map(|round| self.write(&round)).transpose()
+        self.end_deliveries(actions)?.map(|round| self.write(&round)).transpose()
     }
 
     /// Maps acknowledgements to the ranges that `holder` has acquired. Offsets below the start offset are finished, and
     /// are ignored.
-    fn parts_of(&self, holder: u32, said: &[Acknowledgement]) -> Result<Vec<(Part, i8)>> {
-        let state = self.usable()?;
-        if let Some(last) = said.last().map(|one| one.last).filter(|last| state.in_flight.end() <= *last) {
+    fn acquired_ranges_of(&self, holder: u32, ack: &[Acknowledgement]) -> Result<Vec<(DeliveryRange, i8)>> {
+        let state = self.lock_open_state()?;
+        if let Some(last) = ack.last().map(|one| one.last).filter(|last| state.in_flight.end() <= *last) {
             let reason = format!("cannot acknowledge offset {last}: the record has not been delivered to any member");
             return Err(Error::illegal_argument(reason).in_partition(self.name()));
         }
         let (start, mut parts) = (state.in_flight.start(), Vec::new());
-        for (first, last, said) in said.iter().flat_map(Acknowledgement::runs).filter(|run| start <= run.1) {
+        for (first, last, ack) in ack.iter().flat_map(Acknowledgement::runs).filter(|run| start <= run.1) {
             let mut next = first.max(start);
-            for part in state.in_flight.held_within(holder, next, last) {
+            for part in state.in_flight.acquired_within(holder, next, last) {
                 next = if part.first == next { part.last + 1 } else { next };
-                parts.push((part, said));
+                parts.push((part, ack));
             }
-            if next <= last && said != GAP {
-                return Err(self.not_held(next));
+            if next <= last && ack != GAP {
+                return Err(self.not_acquired_error(next));
             }
         }
         Ok(parts)

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::error::Result;
-use crate::share::partition::Acquired;
+use crate::share::partition::AcquiredRecords;
 use crate::share::partition::reader::runs;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
 /// The batches and offset ranges that one share fetch has acquired from one partition.
 #[derive(Debug, Default)]
-pub(crate) struct Taken {
+pub(crate) struct AcquiredBatches {
     /// The end offset (exclusive) and bytes of each batch, by base offset. Several deliveries can share a batch.
     batches: BTreeMap<Offset, (Offset, Bytes)>,
     /// The last offset and delivery count of each acquired range, by first offset.
@@ -21,7 +21,7 @@ pub(crate) struct Taken {
     len: usize,
 }
 
-impl Taken {
+impl AcquiredBatches {
     /// Returns the batches in offset order, without transaction markers or batches that the isolation level hides.
     pub(crate) fn batches(&self) -> impl Iterator<Item = Bytes> + '_ {
         self.batches.values().map(|(_, batch)| batch.clone())
@@ -38,14 +38,14 @@ impl Taken {
     }
 
     /// Adds all acquired records or none, because a client treats an acquired offset without a record as a gap.
-    pub(super) fn add(&mut self, acquired: &Acquired) -> Result<()> {
+    pub(super) fn add(&mut self, acquired: &AcquiredRecords) -> Result<()> {
         let runs = runs(&acquired.records);
         for (mut next, last) in runs.iter().copied() {
             while next <= last {
                 next = self.add_batch(&acquired.share.partition, next)?;
             }
         }
-        self.ranges.extend(runs.into_iter().map(|(first, last)| (first, (last, acquired.count))));
+        self.ranges.extend(runs.into_iter().map(|(first, last)| (first, (last, acquired.delivery_count))));
         Ok(())
     }
 

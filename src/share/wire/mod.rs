@@ -17,7 +17,7 @@ mod session;
 mod settings;
 
 pub(crate) use acknowledgement::Acknowledgement;
-pub(crate) use acquired_batches::Taken;
+pub(crate) use acquired_batches::AcquiredBatches;
 pub(crate) use members::{DescribedMember, Heartbeat, RemoteMembers};
-pub(crate) use session::{Demand, MemberName, PartitionKey, Session, SessionRefusal};
+pub(crate) use session::{MemberKey, PartitionKey, SessionError, ShareFetchLimits, ShareSession};
 pub(crate) use settings::DEAD_LETTER_KEY;

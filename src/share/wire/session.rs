@@ -8,13 +8,13 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::acknowledgement::Acknowledgement;
-use super::acquired_batches::Taken;
+use super::acquired_batches::AcquiredBatches;
 use super::members::RemoteMembers;
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::ack::ShareAck;
 use crate::share::group::ShareGroup;
-use crate::share::member::Watch;
-use crate::share::partition::{SharePartition, Verdict, Want};
+use crate::share::member::AvailabilityWatch;
+use crate::share::partition::{AckAction, AcquireRequest, SharePartition};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::topic::Partition;
 use crate::wait::Waiter;
@@ -24,34 +24,34 @@ pub(crate) type PartitionKey = (Uuid, i32);
 
 /// Identifies a remote member by its group and the member id that the client chose.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MemberName {
+pub(crate) struct MemberKey {
     pub(crate) group: String,
     pub(crate) id: String,
 }
 
 /// The reason why a request does not match a share session. The client responds by opening a new session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SessionRefusal {
+pub(crate) enum SessionError {
     NotFound,
     InvalidEpoch,
 }
 
 /// The limits of one share fetch request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Demand {
+pub(crate) struct ShareFetchLimits {
     pub(crate) count: usize,
     /// The byte limit, which the last batch may exceed.
     pub(crate) bytes: usize,
     /// Whether to acquire to the end of the last batch, even if that exceeds `count`.
-    pub(crate) is_whole: bool,
+    pub(crate) whole_batches: bool,
 }
 
 /// The share sessions of a server. Each session is owned by its connection.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(Mutex<BTreeMap<MemberName, Weak<Session>>>);
+pub(super) struct SessionRegistry(Mutex<BTreeMap<MemberKey, Weak<ShareSession>>>);
 
-impl Sessions {
-    pub(super) fn find(&self, name: &MemberName) -> Option<Arc<Session>> {
+impl SessionRegistry {
+    pub(super) fn find(&self, name: &MemberKey) -> Option<Arc<ShareSession>> {
         let session = self.0.lock().get(name)?.upgrade()?;
         session.is_open().then_some(session)
     }
@@ -59,37 +59,37 @@ impl Sessions {
 
 /// A share session. Dropping it closes it and releases its records.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct ShareSession {
     members: Arc<RemoteMembers>,
-    name: MemberName,
+    name: MemberKey,
     /// The member number that owns this session's acquisition locks.
-    holder: u32,
+    lock_owner: u32,
     next_epoch: Mutex<i32>,
     /// The session's partitions. Locked during acquisition, so that no record is acquired after the session closes.
     partitions: Mutex<BTreeMap<PartitionKey, Arc<Partition>>>,
     /// The partitions that failed the caller's check in the last fetch.
-    refused: Mutex<BTreeSet<PartitionKey>>,
+    rejected: Mutex<BTreeSet<PartitionKey>>,
     /// The index of the partition that the next fetch tries first, for round-robin order.
-    turn: AtomicUsize,
+    next_partition: AtomicUsize,
     is_open: AtomicBool,
 }
 
 impl RemoteMembers {
     /// Opens a share session for a member, and closes the member's previous session.
-    pub(crate) fn open_session(self: &Arc<Self>, name: MemberName) -> Arc<Session> {
-        let session = Arc::new(Session {
+    pub(crate) fn open_session(self: &Arc<Self>, name: MemberKey) -> Arc<ShareSession> {
+        let session = Arc::new(ShareSession {
             members: Arc::clone(self),
             name: name.clone(),
-            holder: self.groups.shared.next_number(),
+            lock_owner: self.groups.context.next_member_number(),
             next_epoch: Mutex::new(1),
             partitions: Mutex::default(),
-            refused: Mutex::default(),
-            turn: AtomicUsize::new(0),
+            rejected: Mutex::default(),
+            next_partition: AtomicUsize::new(0),
             is_open: AtomicBool::new(true),
         });
-        let former = self.sessions.0.lock().insert(name, Arc::downgrade(&session));
-        if let Some(former) = former.and_then(|former| former.upgrade()) {
-            former.close();
+        let previous = self.sessions.0.lock().insert(name, Arc::downgrade(&session));
+        if let Some(previous) = previous.and_then(|previous| previous.upgrade()) {
+            previous.close();
         }
         session
     }
@@ -98,14 +98,14 @@ impl RemoteMembers {
     /// final request.
     pub(crate) fn session(
         &self,
-        name: &MemberName,
+        name: &MemberKey,
         epoch: Option<i32>,
-    ) -> std::result::Result<Arc<Session>, SessionRefusal> {
-        let session = self.sessions.find(name).ok_or(SessionRefusal::NotFound)?;
+    ) -> std::result::Result<Arc<ShareSession>, SessionError> {
+        let session = self.sessions.find(name).ok_or(SessionError::NotFound)?;
         if let Some(epoch) = epoch {
             let mut next = session.next_epoch.lock();
             if *next != epoch {
-                return Err(SessionRefusal::InvalidEpoch);
+                return Err(SessionError::InvalidEpoch);
             }
             *next = epoch.checked_add(1).unwrap_or(1);
         }
@@ -113,7 +113,7 @@ impl RemoteMembers {
     }
 }
 
-impl Session {
+impl ShareSession {
     pub(crate) fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Acquire)
     }
@@ -127,19 +127,19 @@ impl Session {
         self.partitions.lock().insert((partition.topic_id(), partition.name().partition()), Arc::clone(partition));
     }
 
-    pub(crate) fn forget(&self, key: PartitionKey) {
+    pub(crate) fn remove(&self, key: PartitionKey) {
         self.partitions.lock().remove(&key);
-        self.refused.lock().remove(&key);
+        self.rejected.lock().remove(&key);
     }
 
     /// Returns the session's partitions that failed the caller's check in the last fetch.
-    pub(crate) fn refused(&self) -> BTreeSet<PartitionKey> {
-        self.refused.lock().clone()
+    pub(crate) fn rejected(&self) -> BTreeSet<PartitionKey> {
+        self.rejected.lock().clone()
     }
 
     /// Returns the duration of the acquisition locks that this session takes.
     pub(crate) fn lock_duration(&self) -> Duration {
-        self.group().and_then(|group| group.rules()).map(|rules| rules.lock).unwrap_or_default()
+        self.group().and_then(|group| group.rules()).map(|rules| rules.lock_duration).unwrap_or_default()
     }
 
     /// Returns the session's group. It is looked up each time, because it can be deleted and recreated.
@@ -148,11 +148,11 @@ impl Session {
     }
 
     /// Acknowledges records of one partition, either all or none.
-    pub(crate) fn acknowledge(&self, partition: &Partition, said: &[Acknowledgement], may_renew: bool) -> ShareAck {
+    pub(crate) fn acknowledge(&self, partition: &Partition, acks: &[Acknowledgement], may_renew: bool) -> ShareAck {
         ShareAck::new(match self.group().and_then(|group| group.find(partition)) {
-            Some(share) => share.acknowledge(self.holder, said, may_renew),
+            Some(share) => share.acknowledge(self.lock_owner, acks, may_renew),
             None => {
-                let offset = said.first().map_or(0, |one| one.first);
+                let offset = acks.first().map_or(0, |one| one.first);
                 Err(Error::new(ErrorKind::InvalidRecordState { offset }).in_partition(partition.name()))
             }
         })
@@ -160,7 +160,7 @@ impl Session {
 
     /// Registers `waiter` to be woken when more records may be available. To avoid a lost wake-up, try to acquire once
     /// more after this call, and only then wait.
-    pub(crate) fn watch(&self, waiter: &Arc<Waiter>) -> Option<Watch> {
+    pub(crate) fn watch(&self, waiter: &Arc<Waiter>) -> Option<AvailabilityWatch> {
         self.members.find(&self.name)?.watch(waiter).ok()
     }
 
@@ -168,49 +168,50 @@ impl Session {
     ///
     /// Returns nothing if the member is not in the group. Deleted partitions are removed from the session. Partitions
     /// whose topic fails `check` stay in the session and are skipped.
-    pub(crate) fn take<E: From<Error>>(
+    pub(crate) fn acquire<E: From<Error>>(
         &self,
-        demand: Demand,
+        limits: ShareFetchLimits,
         check: impl Fn(&str) -> std::result::Result<(), E>,
-    ) -> Vec<(PartitionKey, std::result::Result<Taken, E>)> {
+    ) -> Vec<(PartitionKey, std::result::Result<AcquiredBatches, E>)> {
         let mut partitions = self.partitions.lock();
         let mut found = Vec::new();
         let Some(member) = self.members.find(&self.name).filter(|_| self.is_open()) else { return found };
-        let mut refused = BTreeSet::new();
+        let mut rejected = BTreeSet::new();
         partitions.retain(|key, partition| {
             let exists = partition.check_exists();
             let stays = exists.is_ok();
             if let Err(error) = check(partition.name().topic()).and_then(|()| Ok(exists?)) {
                 found.push((*key, Err(error)));
-                refused.extend(stays.then_some(*key));
+                rejected.extend(stays.then_some(*key));
             }
             stays
         });
-        self.refused.lock().clone_from(&refused);
-        let _rules = member.group.keep_rules();
-        let Demand { count, bytes, is_whole } = demand;
-        let mut want = Want {
-            member: self.holder,
-            count,
-            bytes,
-            is_whole,
-            is_first: true,
-            lock: self.lock_duration(),
+        self.rejected.lock().clone_from(&rejected);
+        let _rules = member.group.read_lock_rules();
+        let ShareFetchLimits { count, bytes, whole_batches: is_whole } = limits;
+        let mut request = AcquireRequest {
+            member: self.lock_owner,
+            max_records: count,
+            max_bytes: bytes,
+            whole_batches: is_whole,
+            is_poll_empty: true,
+            lock_duration: self.lock_duration(),
             has_handler: false,
         };
-        let turn = self.turn.load(Ordering::Relaxed);
-        for (at, (key, partition)) in partitions.iter().enumerate().cycle().skip(turn).take(partitions.len()) {
-            let share = member.group.find(partition).filter(|share| share.is_begun() && !refused.contains(key));
+        let first_index = self.next_partition.load(Ordering::Relaxed);
+        for (index, (key, partition)) in partitions.iter().enumerate().cycle().skip(first_index).take(partitions.len())
+        {
+            let share = member.group.find(partition).filter(|share| share.is_initialized() && !rejected.contains(key));
             let Some(share) = share else { continue };
-            let (mut taken, is_first) = (Taken::default(), want.is_first);
-            let outcome = take_from(&share, &mut want, &mut taken);
-            if taken.ranges().len() == 0 {
+            let (mut batches, is_first) = (AcquiredBatches::default(), request.is_poll_empty);
+            let outcome = acquire_from(&share, &mut request, &mut batches);
+            if batches.ranges().len() == 0 {
                 found.extend(outcome.err().map(|error| (*key, Err(error.into()))));
                 continue;
             }
-            found.push((*key, Ok(taken))); // the next fetch reports an error that persists
+            found.push((*key, Ok(batches))); // the next fetch reports an error that persists
             if is_first {
-                self.turn.store(at + 1, Ordering::Relaxed);
+                self.next_partition.store(index + 1, Ordering::Relaxed);
             }
         }
         found
@@ -222,32 +223,37 @@ impl Session {
             return;
         }
         self.partitions.lock().clear();
-        for share in self.group().iter().flat_map(|group| group.shares()) {
+        for share in self.group().iter().flat_map(|group| group.share_partitions()) {
             // If the release cannot be written, the records are redelivered when their locks expire.
-            let _ = share.give_back(Some(self.holder), !self.members.is_ending());
+            let _ = share.release_all(Some(self.lock_owner), !self.members.is_shutting_down());
         }
     }
 }
 
 /// Acquires records from one partition into `batches`, and reduces the limits in `request` accordingly.
-fn take_from(share: &Arc<SharePartition>, want: &mut Want, taken: &mut Taken) -> Result<()> {
-    while 0 < want.count && (want.is_first || 0 < want.bytes) {
-        let Some(acquired) = share.acquire(*want)? else { break };
-        let before = taken.len();
-        if let Err(error) = taken.add(&acquired) {
-            let round = share.end(vec![(acquired.part, Verdict::GiveBack)])?;
+fn acquire_from(
+    share: &Arc<SharePartition>,
+    request: &mut AcquireRequest,
+    batches: &mut AcquiredBatches,
+) -> Result<()> {
+    while 0 < request.max_records && (request.is_poll_empty || 0 < request.max_bytes) {
+        let Some(acquired) = share.acquire(*request)? else { break };
+        let before = batches.len();
+        if let Err(error) = batches.add(&acquired) {
+            let round = share.end_deliveries(vec![(acquired.range, AckAction::ReleaseUncounted)])?;
             round.map(|round| share.write(&round)).transpose()?;
             // Share consumers have no position that could be out of range: these records were just deleted.
             return if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) { Ok(()) } else { Err(error) };
         }
-        want.count = if acquired.is_alone { 0 } else { want.count.saturating_sub(acquired.records.len()) };
-        want.bytes = want.bytes.saturating_sub(taken.len() - before);
-        want.is_first = false;
+        request.max_records =
+            if acquired.is_unbatched { 0 } else { request.max_records.saturating_sub(acquired.records.len()) };
+        request.max_bytes = request.max_bytes.saturating_sub(batches.len() - before);
+        request.is_poll_empty = false;
     }
     Ok(())
 }
 
-impl Drop for Session {
+impl Drop for ShareSession {
     fn drop(&mut self) {
         self.close();
         let mut sessions = self.members.sessions.0.lock();

@@ -11,8 +11,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::share::group::DeferredWakeups;
 use crate::share::groups::{ShareGroups, check_dead_letter_topic};
 use crate::share::settings::queue::{self, LOCAL_PREFIX as LOCAL, PREFIX as QUEUE};
-use crate::share::settings::rules::Rules;
-use crate::share::settings::stored::{Settings, to_text};
+use crate::share::settings::rules::GroupRules;
+use crate::share::settings::stored::{SettingsMap, to_text};
 use crate::sync::Arc;
 
 /// The setting that names the group's dead-letter topic.
@@ -22,12 +22,12 @@ const HEARTBEAT_KEY: &str = "share.heartbeat.interval.ms";
 
 /// The size limit in bytes for the settings of all groups together. The limit for one value is the length of a topic
 /// name.
-const LEN_MAX: usize = 1 << 20;
+const SETTINGS_BYTES_MAX: usize = 1 << 20;
 const VALUE_LEN_MAX: usize = 249;
 
 /// The heartbeat interval and the session timeout of remote members.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Timing {
+pub(crate) struct HeartbeatTiming {
     pub(crate) heartbeat_interval: Duration,
     pub(crate) session_timeout: Duration,
 }
@@ -42,20 +42,20 @@ pub(crate) struct GroupSetting {
 
 impl ShareGroups {
     /// Returns all effective settings of a group, which need not exist.
-    pub(crate) fn settings(&self, name: &str, defaults: Timing) -> Result<Vec<GroupSetting>> {
-        let stored = self.shared.settings.of(&self.shared, name)?;
-        let (config, timing) = self.interpret(name, &stored, defaults)?;
-        let usual = listed(&config_of(name, [], &Settings::new())?, defaults);
+    pub(crate) fn settings(&self, name: &str, defaults: HeartbeatTiming) -> Result<Vec<GroupSetting>> {
+        let stored = self.context.settings.for_group(&self.context, name)?;
+        let (config, timing) = self.effective_config(name, &stored, defaults)?;
+        let default_values = settable_values(&build_config(name, [], &SettingsMap::new())?, defaults);
         let describe = |(key, value): (&'static str, String)| {
-            let is_default = !stored.contains_key(key) && usual.get(key) == Some(&value);
+            let is_default = !stored.contains_key(key) && default_values.get(key) == Some(&value);
             GroupSetting { key, value, is_default }
         };
-        Ok(listed(&config, timing).into_iter().map(describe).collect())
+        Ok(settable_values(&config, timing).into_iter().map(describe).collect())
     }
 
     /// Returns the names of the groups that have stored settings other than queue settings.
-    pub(crate) fn with_settings(&self) -> Result<Vec<String>> {
-        let known = self.shared.settings.read(&self.shared)?;
+    pub(crate) fn groups_with_settings(&self) -> Result<Vec<String>> {
+        let known = self.context.settings.read(&self.context)?;
         let is_set = |text: &str| text.lines().any(|line| !line.starts_with(QUEUE));
         Ok(known.iter().filter(|(_, text)| is_set(text)).map(|(name, _)| name.clone()).collect())
     }
@@ -71,93 +71,97 @@ impl ShareGroups {
         &self,
         name: &str,
         changes: &BTreeMap<&str, Option<&str>>,
-        defaults: Timing,
-        only_checks: bool,
+        defaults: HeartbeatTiming,
+        validate_only: bool,
     ) -> Result<()> {
         let mut wakeups = DeferredWakeups::default(); // dropped after the lock
-        let _altering = self.shared.settings.altering.lock();
-        let mut stored = self.shared.settings.of(&self.shared, name)?;
-        let usual = listed(&ShareConsumerConfig::new(), defaults);
+        let _altering = self.context.settings.alter_lock.lock();
+        let mut stored = self.context.settings.for_group(&self.context, name)?;
+        let default_values = settable_values(&ShareConsumerConfig::new(), defaults);
         for (key, value) in changes {
             let text = value.unwrap_or_default();
-            if !usual.contains_key(key) {
-                return Err(invalid(
+            if !default_values.contains_key(key) {
+                return Err(invalid_config(
                     key,
                     text,
                     "a share group setting; other kinds of groups have no per-group settings",
                 ));
             }
             if VALUE_LEN_MAX < text.len() || text.contains(char::is_control) {
-                return Err(invalid(key, "", "one line of at most 249 bytes"));
+                return Err(invalid_config(key, "", "one line of at most 249 bytes"));
             }
             match value {
                 Some(_) => stored.insert((*key).to_owned(), text.to_owned()),
                 None => stored.remove(*key),
             };
         }
-        let asked = config_of(name, [], &stored)?;
-        check_dead_letter_topic(&asked)?;
-        let (config, timing) = self.interpret(name, &stored, defaults)?;
+        let requested = build_config(name, [], &stored)?;
+        check_dead_letter_topic(&requested)?;
+        let (config, timing) = self.effective_config(name, &stored, defaults)?;
         if timing.session_timeout <= timing.heartbeat_interval {
             let value = timing.heartbeat_interval.as_millis().to_string();
-            return Err(invalid(HEARTBEAT_KEY, &value, "less than share.session.timeout.ms"));
+            return Err(invalid_config(HEARTBEAT_KEY, &value, "less than share.session.timeout.ms"));
         }
-        let [asked, holding] = [&asked, &config].map(|config| listed(config, timing));
+        let [requested, effective] = [&requested, &config].map(|config| settable_values(config, timing));
         let mut set = changes.iter().filter_map(|(key, value)| Some((*key, (*value)?)));
-        if let Some((key, value)) = set.find(|(key, _)| asked.get(key) != holding.get(key)) {
-            return Err(invalid(
+        if let Some((key, value)) = set.find(|(key, _)| requested.get(key) != effective.get(key)) {
+            return Err(invalid_config(
                 key,
                 value,
                 "the value that the group's members in the broker's process use; change it in that application",
             ));
         }
-        if only_checks {
+        if validate_only {
             return Ok(());
         }
         self.store_within_limit(name, &stored)?;
-        self.find(name).map_or(Ok(()), |group| group.follow(Rules::new(&config), &mut wakeups))
+        self.find(name).map_or(Ok(()), |group| group.apply_remote_rules(GroupRules::new(&config), &mut wakeups))
     }
 
     /// Returns the settings for a remote member of a group. Settings inherited from local members are stored, because
     /// the remote member may join first after a restart.
-    pub(super) fn remote_config(&self, name: &str, defaults: Timing) -> Result<(ShareConsumerConfig, Timing)> {
-        let altering = self.shared.settings.altering.try_lock();
-        let stored = self.shared.settings.of(&self.shared, name)?;
-        let present = self.with_local(name, &stored).0;
+    pub(super) fn remote_config(
+        &self,
+        name: &str,
+        defaults: HeartbeatTiming,
+    ) -> Result<(ShareConsumerConfig, HeartbeatTiming)> {
+        let altering = self.context.settings.alter_lock.try_lock();
+        let stored = self.context.settings.for_group(&self.context, name)?;
+        let merged = self.merge_local_settings(name, &stored).0;
         // A failure is only logged and the next heartbeat retries, because a full disk must not stop the consumers that
         // would free space.
         if altering.is_some()
-            && present != stored
-            && let Err(error) = self.store_within_limit(name, &present)
+            && merged != stored
+            && let Err(error) = self.store_within_limit(name, &merged)
         {
             tracing::warn!(
                 group = name,
                 "cannot store the settings of local members for use by remote members: {error}"
             );
         }
-        self.interpret(name, &present, defaults)
+        self.effective_config(name, &merged, defaults)
     }
 
-    fn store_within_limit(&self, name: &str, settings: &Settings) -> Result<()> {
-        let known = self.shared.settings.read(&self.shared)?;
+    fn store_within_limit(&self, name: &str, settings: &SettingsMap) -> Result<()> {
+        let known = self.context.settings.read(&self.context)?;
         let others = known.iter().filter(|(other, _)| *other != name);
         let others_len: usize = others.map(|(other, text)| other.len() + text.len()).sum();
         drop(known);
-        if !settings.is_empty() && LEN_MAX < others_len + name.len() + to_text(settings).len() {
-            return Err(invalid(
+        if !settings.is_empty() && SETTINGS_BYTES_MAX < others_len + name.len() + to_text(settings).len() {
+            return Err(invalid_config(
                 "group.id",
                 name,
                 "at most 1 MiB of settings for all groups together; delete the settings of other groups",
             ));
         }
-        self.shared.settings.store(&self.shared, name, settings)
+        self.context.settings.store(&self.context, name, settings)
     }
 
     /// Returns the stored settings merged with the most recent settings of local members, and whether the group
     /// currently has a local member.
-    fn with_local(&self, name: &str, stored: &Settings) -> (Settings, bool) {
+    fn merge_local_settings(&self, name: &str, stored: &SettingsMap) -> (SettingsMap, bool) {
         let (local, has_local) = self.find(name).map(|group| group.local_rules()).unwrap_or_default();
-        let of_queue = || Some(Arc::new(Rules::new(&queue::decode(name, stored).ok()??)));
+        let of_queue = || Some(Arc::new(GroupRules::new(&queue::decode(name, stored).ok()??)));
         let local = local.or_else(of_queue);
         let mut all = stored.clone();
         if let Some(rules) = local {
@@ -169,30 +173,38 @@ impl ShareGroups {
 
     /// Computes the effective settings. Those of local members still apply after they have left, unless a stored
     /// setting overrides them.
-    fn interpret(&self, name: &str, stored: &Settings, defaults: Timing) -> Result<(ShareConsumerConfig, Timing)> {
-        let (all, has_local) = self.with_local(name, stored);
+    fn effective_config(
+        &self,
+        name: &str,
+        stored: &SettingsMap,
+        defaults: HeartbeatTiming,
+    ) -> Result<(ShareConsumerConfig, HeartbeatTiming)> {
+        let (all, has_local) = self.merge_local_settings(name, stored);
         let local = all.iter().filter_map(|(key, value)| Some((key.strip_prefix(LOCAL)?, value.as_str())));
-        let nothing = Settings::new();
-        let config = config_of(name, local, if has_local { &nothing } else { stored })?;
+        let nothing = SettingsMap::new();
+        let config = build_config(name, local, if has_local { &nothing } else { stored })?;
         let time = |key, default| match stored.get(key).map(|text| (text, text.parse())) {
             None => Ok(default),
             Some((_, Ok(millis @ 1..=3_600_000))) => Ok(Duration::from_millis(millis)),
-            Some((text, _)) => Err(invalid(key, text, "1 to 3600000 milliseconds")),
+            Some((text, _)) => Err(invalid_config(key, text, "1 to 3600000 milliseconds")),
         };
         let heartbeat_interval = time(HEARTBEAT_KEY, defaults.heartbeat_interval)?;
-        Ok((config, Timing { heartbeat_interval, session_timeout: time(SESSION_KEY, defaults.session_timeout)? }))
+        Ok((
+            config,
+            HeartbeatTiming { heartbeat_interval, session_timeout: time(SESSION_KEY, defaults.session_timeout)? },
+        ))
     }
 }
 
-fn config_of<'a>(
+fn build_config<'a>(
     name: &str,
-    below: impl IntoIterator<Item = (&'a str, &'a str)>,
-    stored: &'a Settings,
+    base: impl IntoIterator<Item = (&'a str, &'a str)>,
+    stored: &'a SettingsMap,
 ) -> Result<ShareConsumerConfig> {
     let stored = stored.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let stored = stored.filter(|(key, _)| ![SESSION_KEY, HEARTBEAT_KEY].contains(key) && !key.starts_with(LOCAL));
     let stored = stored.filter(|(key, _)| !key.starts_with(QUEUE));
-    let mut all = BTreeMap::from_iter(below);
+    let mut all = BTreeMap::from_iter(base);
     if all.is_empty() {
         all.insert(DEAD_LETTER_KEY, ""); // as in Kafka: read access must not allow creating and filling a topic
     }
@@ -202,8 +214,8 @@ fn config_of<'a>(
 }
 
 /// Returns the keys that administrators can set, with their values.
-fn listed(config: &ShareConsumerConfig, timing: Timing) -> BTreeMap<&'static str, String> {
-    let mut all: BTreeMap<_, _> = config.of_group().into_iter().collect();
+fn settable_values(config: &ShareConsumerConfig, timing: HeartbeatTiming) -> BTreeMap<&'static str, String> {
+    let mut all: BTreeMap<_, _> = config.group_properties().into_iter().collect();
     all.remove("share.topic.order"); // the topics of a remote member have no order
     all.insert(DEAD_LETTER_KEY, config.get_dead_letter_topic().unwrap_or_default());
     all.insert(SESSION_KEY, timing.session_timeout.as_millis().to_string());
@@ -211,6 +223,6 @@ fn listed(config: &ShareConsumerConfig, timing: Timing) -> BTreeMap<&'static str
     all
 }
 
-fn invalid(key: &str, value: &str, expected: &'static str) -> Error {
+fn invalid_config(key: &str, value: &str, expected: &'static str) -> Error {
     Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
 }

@@ -3,13 +3,13 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::file_bytes::{FileBytes, ReadFile};
-use super::handle::Handle;
+use super::file_bytes::{FileBytes, PreadFile};
+use super::handle::EvictableFile;
 use super::open_files::OpenFiles;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
-use crate::sys::Window;
+use crate::sys::WriteMap;
 use crate::sys::disk::{Disk, DiskFile};
-use crate::sys::space::reserve::is_full;
+use crate::sys::space::reserve::is_disk_full_error;
 use crate::sys::sync::sync_point::SyncPoint;
 use crate::types::{FilePos, ReadMode};
 
@@ -17,20 +17,20 @@ use crate::types::{FilePos, ReadMode};
 ///
 /// `pwrite` is preferred to writing through a map for two reasons. A full disk or a failing device then causes an error
 /// instead of a signal, and a sync writes back only the modified bytes instead of whole page cache folios. Files
-/// without a durability guarantee can also be appended to through a [`Window`].
+/// without a durability guarantee can also be appended to through a [`WriteMap`].
 ///
 /// Readers need no lock, and the bytes of a returned slice never change. There can be more files than descriptors, so
 /// the descriptor may be closed between two operations. While the file is mapped, the kernel still remembers write-back
 /// errors. If it is not mapped, the descriptor is synced before it is closed.
 #[derive(Debug)]
 pub(crate) struct AppendFile {
-    handle: Arc<Handle>,
+    handle: Arc<EvictableFile>,
     /// Maximum size in bytes.
     capacity: FilePos,
     /// Number of bytes that were appended and may be read. See [`FileBytes`].
     published: Arc<AtomicU32>,
     /// Held throughout an append, so that two appends never write to the same position.
-    writing: Mutex<Tail>,
+    writing: Mutex<PreallocatedTail>,
     /// The published end when the last sync started. Appends read it; a stale value only affects when zeros are next
     /// written ahead.
     synced_to: AtomicU32,
@@ -40,7 +40,7 @@ pub(crate) struct AppendFile {
 
 /// State of the preallocated tail: the part of the file after the appended bytes.
 #[derive(Debug)]
-struct Tail {
+struct PreallocatedTail {
     /// Length of the file. Everything after the appended bytes is preallocated and holds zeros, never old data.
     file_end: u64,
     /// Position up to which the tail was actually written with zeros, and not just allocated.
@@ -50,16 +50,16 @@ struct Tail {
     /// Whether the tail was preallocated by an explicit `reserve` call, and not just for the next few appends.
     is_reserved: bool,
     /// Size in bytes of the last writable map over the tail.
-    window_len: u64,
+    write_map_len: u64,
 }
 
-impl Tail {
-    fn has_room(&self, end: u64) -> bool {
+impl PreallocatedTail {
+    fn extends_past(&self, end: u64) -> bool {
         end < self.file_end
     }
 
     /// Records that the file was truncated to `end`.
-    fn cut(&mut self, end: u64) {
+    fn on_truncated(&mut self, end: u64) {
         (self.file_end, self.zeroed_end, self.is_reserved) = (end, end, false);
     }
 
@@ -95,13 +95,13 @@ const UNSYNCED_MAX: FilePos = 256 * 1024;
 
 /// Minimum and maximum size of a writable map. The size doubles with each map while appends are frequent. Each map ends
 /// at a multiple of its size, so that it covers whole page cache folios.
-const WINDOW_BYTES: [u64; 2] = [16 << 10, 4 << 20];
+const WRITE_MAP_BYTES: [u64; 2] = [16 << 10, 4 << 20];
 
 /// The ways in which an append can fail.
 #[derive(Debug)]
 pub(crate) enum WriteFailure {
     /// The append was rolled back. The file is unchanged and accepts further appends.
-    Undone(io::Error),
+    RolledBack(io::Error),
     /// Part of the bytes may remain after the published end and could not be removed. No further append is allowed.
     Torn(io::Error),
 }
@@ -133,7 +133,7 @@ impl AppendFile {
     ) -> io::Result<Self> {
         let AppendFileOptions { len, capacity, requires_sync } = options;
         let mode = open_files.read_mode;
-        let handle = Arc::new(Handle {
+        let handle = Arc::new(EvictableFile {
             disk: Arc::clone(disk),
             path,
             open_files: Arc::clone(open_files),
@@ -145,7 +145,7 @@ impl AppendFile {
             retired,
         });
         if handle.file.lock().is_some() {
-            handle.note();
+            handle.register();
         }
         let file = handle.get()?;
         let file_len = file.len()?;
@@ -153,12 +153,12 @@ impl AppendFile {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
         }
         let published = Arc::new(AtomicU32::new(len));
-        let writing = Mutex::new(Tail {
+        let writing = Mutex::new(PreallocatedTail {
             file_end: file_len,
             zeroed_end: u64::from(len),
             appended: 0,
             is_reserved: false,
-            window_len: 0,
+            write_map_len: 0,
         });
         Ok(AppendFile {
             handle,
@@ -178,10 +178,10 @@ impl AppendFile {
     pub(crate) fn reserve(&self) -> io::Result<()> {
         let mut tail = self.writing.lock();
         let (file, end) = (self.handle.get()?, u64::from(self.published()));
-        if tail.has_room(end) {
+        if tail.extends_past(end) {
             // The existing tail has unknown content. Truncate it, because newly allocated space is all zeros.
             file.set_len(end)?;
-            tail.cut(end);
+            tail.on_truncated(end);
         }
         let capacity = u64::from(self.capacity());
         let reserved = file.reserve(capacity);
@@ -196,38 +196,39 @@ impl AppendFile {
     pub(crate) fn trim(&self) -> io::Result<()> {
         let mut tail = self.writing.lock();
         let end = u64::from(self.published());
-        if tail.has_room(end) {
+        if tail.extends_past(end) {
             self.handle.get()?.set_len(end)?;
-            tail.cut(end);
+            tail.on_truncated(end);
         }
         Ok(())
     }
 
     /// Makes the next writable map start at the minimum size again. Called when appends have become infrequent.
-    pub(crate) fn slow_down(&self) {
-        self.writing.lock().window_len = 0;
+    pub(crate) fn reset_write_map_size(&self) {
+        self.writing.lock().write_map_len = 0;
     }
 
     /// Truncates the unused zeros that writable maps have left after the end, and ignores errors. Keeps the tail if it
     /// was preallocated explicitly or exists to speed up syncs.
-    pub(crate) fn give_back_zeros(&self) {
+    pub(crate) fn trim_unused_zeros(&self) {
         if self.zeroes_ahead {
             return;
         }
         let mut tail = self.writing.lock();
         let end = u64::from(self.published());
-        if tail.has_room(end) && !tail.is_reserved && self.handle.get().is_ok_and(|file| file.set_len(end).is_ok()) {
-            tail.cut(end);
+        if tail.extends_past(end) && !tail.is_reserved && self.handle.get().is_ok_and(|file| file.set_len(end).is_ok())
+        {
+            tail.on_truncated(end);
         }
     }
 
     /// Returns a view for reading the appended bytes, which also shows later appends.
     pub(crate) fn bytes(&self) -> io::Result<Arc<FileBytes>> {
         let (file, mode) = (self.handle.get()?, self.handle.open_files.read_mode);
-        let read = || ReadFile::Written(Arc::clone(&self.handle));
+        let read = || PreadFile::Evictable(Arc::clone(&self.handle));
         let bytes = FileBytes::new(mode, &*file, read, self.capacity, &self.published);
         if !bytes.is_mapped() {
-            self.promise();
+            self.require_sync_before_close();
         }
         Ok(Arc::new(bytes))
     }
@@ -235,9 +236,9 @@ impl AppendFile {
     /// Ensures that no write-back error is lost once the file is unmapped. Returns false if that is not possible right
     /// now without blocking on another thread.
     pub(crate) fn prepare_for_unmapping(&self) -> bool {
-        self.promise(); // an open descriptor is now synced before it is closed
+        self.require_sync_before_close(); // an open descriptor is now synced before it is closed
         let Some(is_open) = self.handle.file.try_lock().map(|file| file.is_some()) else { return false };
-        is_open || !self.handle.dirty.load(Ordering::Acquire) || self.handle.sync_again()
+        is_open || !self.handle.dirty.load(Ordering::Acquire) || self.handle.reopen_and_sync()
     }
 
     /// Returns the maximum size in bytes.
@@ -260,19 +261,19 @@ impl AppendFile {
             .ok()
             .and_then(|len| start.checked_add(len))
             .filter(|end| *end <= self.capacity())
-            .ok_or_else(|| WriteFailure::Undone(io::Error::from(io::ErrorKind::FileTooLarge)))?;
-        let file = self.handle.get().map_err(WriteFailure::Undone)?;
+            .ok_or_else(|| WriteFailure::RolledBack(io::Error::from(io::ErrorKind::FileTooLarge)))?;
+        let file = self.handle.get().map_err(WriteFailure::RolledBack)?;
         self.handle.dirty.store(true, Ordering::Release); // before the write: eviction may follow right after it
         if let Err(error) = file.write_at(bytes, u64::from(start)) {
             // The write may be partial. Readers cannot see those bytes, but the next append must not find them.
             // Truncating also drops the preallocated tail, so the file grows with each append from now on.
-            if !is_full(&error) {
+            if !is_disk_full_error(&error) {
                 self.handle.open_files.running.remove();
             }
             return Err(match file.set_len(u64::from(start)) {
                 Ok(()) => {
-                    tail.cut(u64::from(start));
-                    WriteFailure::Undone(error)
+                    tail.on_truncated(u64::from(start));
+                    WriteFailure::RolledBack(error)
                 }
                 Err(_) => WriteFailure::Torn(error),
             });
@@ -281,7 +282,7 @@ impl AppendFile {
         self.published.store(end, Ordering::Release);
         tail.file_end = tail.file_end.max(u64::from(end));
         tail.appended += u64::from(end - start);
-        tail.window_len = 0; // the last map saw little use, so start small again
+        tail.write_map_len = 0; // the last map saw little use, so start small again
         if self.zeroes_ahead && tail.zeroed_end < u64::from(end) {
             self.write_zeros(&*file, &mut tail, end);
         }
@@ -293,7 +294,7 @@ impl AppendFile {
     ///
     /// Recycling old files would give the same effect for free. But another process may still have them mapped, and
     /// would see its records change.
-    fn write_zeros(&self, file: &dyn DiskFile, tail: &mut Tail, end: FilePos) {
+    fn write_zeros(&self, file: &dyn DiskFile, tail: &mut PreallocatedTail, end: FilePos) {
         let from = u64::from(end);
         tail.zeroed_end = from;
         if end - self.synced_to.load(Ordering::Relaxed).min(end) > UNSYNCED_MAX {
@@ -307,29 +308,29 @@ impl AppendFile {
 
     /// Returns whether appends may use a writable map. The file system must support it safely, and the file must have
     /// no durability guarantee, because syncing mapped writes flushes whole page cache folios.
-    pub(crate) fn has_windows(&self) -> bool {
-        !self.zeroes_ahead && self.handle.get().is_ok_and(|file| file.has_windows())
+    pub(crate) fn supports_write_maps(&self) -> bool {
+        !self.zeroes_ahead && self.handle.get().is_ok_and(|file| file.supports_write_maps())
     }
 
     /// Maps the bytes after the published end for writing. Each map is larger than the previous one, up to a limit. The
-    /// file must [support writable maps](AppendFile::has_windows).
+    /// file must [support writable maps](AppendFile::supports_write_maps).
     ///
     /// Bytes copied into the map become readable with [`publish`](AppendFile::publish). Drop the map before anything
     /// that can truncate the file: a failing `append`, or [`trim`](AppendFile::trim).
-    pub(crate) fn open_window(&self) -> io::Result<Window> {
+    pub(crate) fn open_write_map(&self) -> io::Result<WriteMap> {
         let mut tail = self.writing.lock();
         let (file, end) = (self.handle.get()?, u64::from(self.published()));
-        let [least, most] = WINDOW_BYTES;
-        let larger = (tail.window_len * 2).clamp(least, most);
-        if larger <= (end / 8).max(least) {
-            tail.window_len = larger; // the unused part stays a small fraction of the file
+        let [min_len, max_len] = WRITE_MAP_BYTES;
+        let larger = (tail.write_map_len * 2).clamp(min_len, max_len);
+        if larger <= (end / 8).max(min_len) {
+            tail.write_map_len = larger; // the unused part stays a small fraction of the file
         }
-        let to = (end + least).next_multiple_of(tail.window_len).min(u64::from(self.capacity()));
+        let to = (end + min_len).next_multiple_of(tail.write_map_len).min(u64::from(self.capacity()));
         if to <= end {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         tail.write_zeros(&*file, end, to)?;
-        file.window(end as FilePos..to as FilePos) // both are within the capacity
+        file.map_for_writing(end as FilePos..to as FilePos) // both are within the capacity
     }
 
     /// Makes the bytes up to `end` readable after they were copied into a writable map.
@@ -341,7 +342,7 @@ impl AppendFile {
 
     /// Ensures that unsynced appends are synced before the descriptor is closed, even if the file was opened without a
     /// durability guarantee.
-    pub(crate) fn promise(&self) {
+    pub(crate) fn require_sync_before_close(&self) {
         self.handle.syncs_before_close.store(true, Ordering::Release);
     }
 
@@ -350,17 +351,17 @@ impl AppendFile {
     pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<()> {
         let mut failed = self.handle.sync_failed.lock();
         if *failed {
-            return Err(sync_failed_before());
+            return Err(earlier_sync_error());
         }
         let file = self.handle.get()?; // failing to reopen does not count as a failed sync
-        self.note_sync();
+        self.on_sync_started();
         let synced = self.handle.open_files.sync_times.measure(|| file.sync(point));
-        synced.inspect_err(|_| self.note_failure(&mut failed))
+        synced.inspect_err(|_| self.on_sync_failed(&mut failed))
     }
 
     /// Records a failed sync. The page cache may now hold data that the device lacks, so the next open must not trust
     /// it.
-    fn note_failure(&self, failed: &mut bool) {
+    fn on_sync_failed(&self, failed: &mut bool) {
         self.handle.open_files.running.remove();
         *failed = true;
     }
@@ -372,12 +373,12 @@ impl AppendFile {
         files: &[&AppendFile],
         point: SyncPoint,
     ) -> Vec<Option<io::Result<()>>> {
-        let begin = |file: &AppendFile| file.handle.get().inspect(|_| file.note_sync());
+        let begin = |file: &AppendFile| file.handle.get().inspect(|_| file.on_sync_started());
         let begun: Vec<_> = files
             .iter()
             .map(|file| {
                 let failed = file.handle.sync_failed.try_lock()?;
-                let handle = if *failed { Err(sync_failed_before()) } else { begin(file) };
+                let handle = if *failed { Err(earlier_sync_error()) } else { begin(file) };
                 Some((failed, handle))
             })
             .collect();
@@ -394,18 +395,18 @@ impl AppendFile {
             let outcome = synced
                 .next()
                 .unwrap_or_else(|| Err(io::Error::other("the disk returned no result for the sync of this file")));
-            outcome.inspect_err(|_| file.note_failure(&mut failed))
+            outcome.inspect_err(|_| file.on_sync_failed(&mut failed))
         };
         files.iter().zip(begun).map(|(file, begun)| begun.map(|begun| end(file, begun))).collect()
     }
 
-    fn note_sync(&self) {
+    fn on_sync_started(&self) {
         self.handle.dirty.store(false, Ordering::Release);
         self.synced_to.store(self.published(), Ordering::Relaxed);
     }
 }
 
-fn sync_failed_before() -> io::Error {
+fn earlier_sync_error() -> io::Error {
     io::Error::other("an earlier sync of the file failed")
 }
 
@@ -461,7 +462,7 @@ mod tests {
     fn append_beyond_capacity_fails() {
         let (_dir, file) = new_file(4096);
         file.append(&[1; 4096]).unwrap();
-        assert!(matches!(file.append(b"x"), Err(WriteFailure::Undone(_))));
+        assert!(matches!(file.append(b"x"), Err(WriteFailure::RolledBack(_))));
         assert_eq!(*file.bytes().unwrap().get(4095..4096).unwrap(), [1]);
     }
 

@@ -8,63 +8,63 @@ use crate::sync::{Arc, Condvar, Mutex};
 /// Drops values on a background thread. Unmapping a gigabyte takes 13 ms, and the last reference to a segment may
 /// belong to a reader that should not be delayed.
 #[derive(Default)]
-pub(crate) struct Garbage {
-    state: Mutex<GarbageState>,
+pub(crate) struct DropQueue {
+    state: Mutex<DropQueueState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct GarbageState {
+struct DropQueueState {
     /// Values waiting to be dropped.
-    heap: Vec<Arc<dyn Any + Send + Sync>>,
+    pending: Vec<Arc<dyn Any + Send + Sync>>,
     /// Whether a background thread drains the queue.
-    is_collected: bool,
+    is_running: bool,
 }
 
-impl Garbage {
+impl DropQueue {
     /// Queues `last` for the background thread, or drops it immediately if there is no such thread.
-    pub(crate) fn throw<T: Any + Send + Sync>(&self, last: Arc<T>) {
+    pub(crate) fn defer<T: Any + Send + Sync>(&self, last: Arc<T>) {
         let mut state = self.state.lock();
-        if state.is_collected {
-            state.heap.push(last);
+        if state.is_running {
+            state.pending.push(last);
             drop(state);
             self.changed.notify_one();
         }
     }
 
-    /// Enables queueing. The caller must then run [`collect`](Garbage::collect) on a thread.
+    /// Enables queueing. The caller must then run [`run`](DropQueue::run) on a thread.
     pub(crate) fn start(&self) {
-        self.state.lock().is_collected = true;
+        self.state.lock().is_running = true;
     }
 
-    /// Drops queued values until [`stop`](Garbage::stop) is called.
-    pub(crate) fn collect(&self) {
+    /// Drops queued values until [`stop`](DropQueue::stop) is called.
+    pub(crate) fn run(&self) {
         let mut state = self.state.lock();
         loop {
-            let heap = std::mem::take(&mut state.heap);
-            if heap.is_empty() {
-                if !state.is_collected {
+            let pending = std::mem::take(&mut state.pending);
+            if pending.is_empty() {
+                if !state.is_running {
                     return;
                 }
                 self.changed.wait(&mut state);
                 continue;
             }
             drop(state);
-            drop(heap);
+            drop(pending);
             state = self.state.lock();
         }
     }
 
-    /// Makes [`collect`](Garbage::collect) return once the queue is empty.
+    /// Makes [`run`](DropQueue::run) return once the queue is empty.
     pub(crate) fn stop(&self) {
-        self.state.lock().is_collected = false;
+        self.state.lock().is_running = false;
         self.changed.notify_all();
     }
 }
 
-impl fmt::Debug for Garbage {
+impl fmt::Debug for DropQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Garbage").field("heap", &self.state.lock().heap.len()).finish_non_exhaustive()
+        f.debug_struct("Garbage").field("heap", &self.state.lock().pending.len()).finish_non_exhaustive()
     }
 }
 
@@ -74,9 +74,9 @@ mod tests {
     use std::sync::mpsc::{Sender, channel};
     use std::thread::{self, ThreadId};
 
-    struct Dropped(Sender<ThreadId>);
+    struct DropReporter(Sender<ThreadId>);
 
-    impl Drop for Dropped {
+    impl Drop for DropReporter {
         fn drop(&mut self) {
             self.0.send(thread::current().id()).unwrap();
         }
@@ -85,19 +85,19 @@ mod tests {
     #[test]
     fn values_are_dropped_by_background_thread_or_else_by_caller() {
         let (sender, receiver) = channel();
-        let garbage = Garbage::default();
-        let throw = || garbage.throw(Arc::new(Dropped(sender.clone())));
+        let drop_queue = DropQueue::default();
+        let throw = || drop_queue.defer(Arc::new(DropReporter(sender.clone())));
         throw();
         assert_eq!(receiver.recv().unwrap(), thread::current().id());
-        garbage.start();
+        drop_queue.start();
         throw();
         thread::scope(|scope| {
-            let collector = scope.spawn(|| garbage.collect());
+            let collector = scope.spawn(|| drop_queue.run());
             throw();
             for _ in 0..2 {
                 assert_eq!(receiver.recv().unwrap(), collector.thread().id());
             }
-            garbage.stop();
+            drop_queue.stop();
         });
         throw();
         assert_eq!(receiver.recv().unwrap(), thread::current().id());

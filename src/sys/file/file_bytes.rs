@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
-use super::handle::Handle;
+use super::handle::EvictableFile;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Ordering};
 use crate::sys::disk::DiskFile;
 use crate::sys::file_system::Mapping;
@@ -16,39 +16,39 @@ use crate::types::{FilePos, ReadMode, resize_with_zeros};
 /// With [`ReadMode::Mmap`] the file is mapped. If the map would exceed the budget for maps or the system rejects it,
 /// reads fall back to `pread`, which is slower.
 #[derive(Debug)]
-pub(crate) struct FileBytes(Source);
+pub(crate) struct FileBytes(ByteSource);
 
 #[derive(Debug)]
-enum Source {
+enum ByteSource {
     Mapped(Mapping),
-    Read(ReadBytes),
+    Read(PreadSource),
 }
 
 /// A file that is read with `pread`.
 #[derive(Debug)]
-struct ReadBytes {
-    file: ReadFile,
+struct PreadSource {
+    file: PreadFile,
     capacity: FilePos,
     /// Number of readable bytes. The writer stores it with release ordering after its write returns, and readers load
     /// it with acquire ordering. A stale value only hides the newest bytes.
     published: Arc<AtomicU32>,
 }
 
-/// The descriptor that [`ReadBytes`] reads from.
+/// The descriptor that [`PreadSource`] reads from.
 #[derive(Debug)]
-pub(in crate::sys) enum ReadFile {
+pub(in crate::sys) enum PreadFile {
     /// A descriptor that stays open.
     Open(Arc<dyn DiskFile>),
     /// The writer's descriptor, which can be evicted and reopened.
-    Written(Arc<Handle>),
+    Evictable(Arc<EvictableFile>),
 }
 
 /// Whether mapping a file has ever failed in this process. Any thread that opens a file may set it. A stale `false`
 /// lets the server send one more response that is larger than intended.
-static WAS_MAP_REFUSED: AtomicBool = AtomicBool::new(false);
+static HAS_MAP_FAILED: AtomicBool = AtomicBool::new(false);
 
-fn on_map_refused(error: &io::Error) {
-    if !WAS_MAP_REFUSED.swap(true, Ordering::Relaxed) {
+fn on_map_failed(error: &io::Error) {
+    if !HAS_MAP_FAILED.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             "cannot map a log segment ({error}), so reads of it will copy the data; to avoid this, raise the \
              address space limit or vm.max_map_count, or lower segment.bytes"
@@ -59,50 +59,56 @@ fn on_map_refused(error: &io::Error) {
 impl FileBytes {
     /// Returns whether any file in this process has fallen back from a map to `pread`.
     #[cfg(feature = "server")]
-    pub(in crate::sys) fn was_map_refused() -> bool {
-        WAS_MAP_REFUSED.load(Ordering::Relaxed)
+    pub(in crate::sys) fn has_map_failed() -> bool {
+        HAS_MAP_FAILED.load(Ordering::Relaxed)
     }
 
     /// Creates a view of `file`, which can grow to `capacity` bytes and whose first `published` bytes are final.
     pub(in crate::sys) fn new(
         mode: ReadMode,
         file: &dyn DiskFile,
-        read: impl FnOnce() -> ReadFile,
+        read: impl FnOnce() -> PreadFile,
         capacity: FilePos,
         published: &Arc<AtomicU32>,
     ) -> Self {
         let mapped = match mode {
-            ReadMode::Mmap => Mapping::new(file.as_file(), capacity, published).inspect_err(on_map_refused).ok(),
+            ReadMode::Mmap => Mapping::new(file.as_file(), capacity, published).inspect_err(on_map_failed).ok(),
             ReadMode::Pread => None,
         };
         FileBytes(mapped.map_or_else(
-            || Source::Read(ReadBytes { file: read(), capacity: capacity.max(1), published: Arc::clone(published) }),
-            Source::Mapped,
+            || {
+                ByteSource::Read(PreadSource {
+                    file: read(),
+                    capacity: capacity.max(1),
+                    published: Arc::clone(published),
+                })
+            },
+            ByteSource::Mapped,
         ))
     }
 
     /// Creates a view of the first `len` bytes of a file that is no longer appended to. Fails if the file is shorter,
     /// because accessing the missing bytes through a map would raise a signal.
-    pub(crate) fn of_whole(mode: ReadMode, file: Arc<dyn DiskFile>, len: FilePos) -> io::Result<Self> {
+    pub(crate) fn with_fixed_len(mode: ReadMode, file: Arc<dyn DiskFile>, len: FilePos) -> io::Result<Self> {
         if file.len()? < u64::from(len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(FileBytes::new(mode, &*file, || ReadFile::Open(Arc::clone(&file)), len, &Arc::new(len.into())))
+        Ok(FileBytes::new(mode, &*file, || PreadFile::Open(Arc::clone(&file)), len, &Arc::new(len.into())))
     }
 
     /// Returns the size in bytes that the file can grow to.
     pub(crate) fn capacity(&self) -> FilePos {
         match &self.0 {
-            Source::Mapped(map) => map.capacity(),
-            Source::Read(bytes) => bytes.capacity,
+            ByteSource::Mapped(map) => map.capacity(),
+            ByteSource::Read(bytes) => bytes.capacity,
         }
     }
 
     /// Returns the number of readable bytes.
     pub(crate) fn published(&self) -> FilePos {
         match &self.0 {
-            Source::Mapped(map) => map.published(),
-            Source::Read(bytes) => bytes.published.load(Ordering::Acquire),
+            ByteSource::Mapped(map) => map.published(),
+            ByteSource::Read(bytes) => bytes.published.load(Ordering::Acquire),
         }
     }
 
@@ -110,29 +116,29 @@ impl FileBytes {
     /// or verified that they are complete batches with valid CRCs written by another process.
     pub(in crate::sys) fn publish(&self, end: FilePos) {
         match &self.0 {
-            Source::Mapped(map) => map.publish(end),
-            Source::Read(bytes) => bytes.published.store(end, Ordering::Release),
+            ByteSource::Mapped(map) => map.publish(end),
+            ByteSource::Read(bytes) => bytes.published.store(end, Ordering::Release),
         }
     }
 
     /// Returns whether the file is mapped, so that its bytes can be borrowed without copying.
     #[inline]
     pub(crate) fn is_mapped(&self) -> bool {
-        matches!(self.0, Source::Mapped(_))
+        matches!(self.0, ByteSource::Mapped(_))
     }
 
     /// Returns whether this view is a map of `file`.
     #[cfg(feature = "server")]
     pub(crate) fn is_map_of(&self, file: &dyn DiskFile) -> bool {
-        matches!(&self.0, Source::Mapped(map) if map.is_of(file.as_file()))
+        matches!(&self.0, ByteSource::Mapped(map) if map.is_of(file.as_file()))
     }
 
     /// Returns the mapped bytes of `range`, or `None` if the file is not mapped or the range is not fully published.
     #[inline]
     pub(crate) fn mapped(&self, range: Range<FilePos>) -> Option<&[u8]> {
         match &self.0 {
-            Source::Mapped(map) => map.slice(range),
-            Source::Read(_) => None,
+            ByteSource::Mapped(map) => map.slice(range),
+            ByteSource::Read(_) => None,
         }
     }
 
@@ -140,8 +146,8 @@ impl FileBytes {
     /// Always false if the file is not mapped.
     pub(crate) fn is_cached(&self, range: Range<FilePos>) -> bool {
         match &self.0 {
-            Source::Mapped(map) => map.is_resident(range),
-            Source::Read(_) => false,
+            ByteSource::Mapped(map) => map.is_resident(range),
+            ByteSource::Read(_) => false,
         }
     }
 
@@ -154,7 +160,7 @@ impl FileBytes {
     )]
     pub(crate) fn are_samples_cached(&self, range: Range<FilePos>, step: usize) -> bool {
         #[cfg(all(target_os = "linux", not(thalweg_portable)))]
-        if let Source::Mapped(map) = &self.0 {
+        if let ByteSource::Mapped(map) = &self.0 {
             return map.are_samples_resident(range, step);
         }
         false
@@ -163,7 +169,7 @@ impl FileBytes {
     /// Asks the kernel to read `range` ahead, unless the end of the range is already cached. Does nothing for an
     /// unmapped file, because the kernel detects sequential `pread` calls by itself.
     pub(crate) fn read_ahead(&self, range: Range<FilePos>) {
-        if let Source::Mapped(map) = &self.0
+        if let ByteSource::Mapped(map) = &self.0
             && range.start < range.end
             && (range.len() < PROBED_MIN || !map.is_resident(range.end - 1..range.end))
         {
@@ -174,13 +180,13 @@ impl FileBytes {
     /// Loads `range` into the page cache, and blocks until that is done.
     pub(crate) fn warm_up(&self, range: Range<FilePos>) -> io::Result<()> {
         match &self.0 {
-            Source::Mapped(map) => map.populate(range),
-            Source::Read(bytes) => {
-                let (mut buffer, mut at) = (Vec::new(), range.start);
-                while at < range.end {
-                    let end = range.end.min(at.saturating_add(WARM_UP_LEN));
-                    bytes.read(&mut buffer, at..end)?;
-                    at = end;
+            ByteSource::Mapped(map) => map.populate(range),
+            ByteSource::Read(bytes) => {
+                let (mut buffer, mut position) = (Vec::new(), range.start);
+                while position < range.end {
+                    let end = range.end.min(position.saturating_add(WARM_UP_LEN));
+                    bytes.read(&mut buffer, position..end)?;
+                    position = end;
                 }
                 Ok(())
             }
@@ -195,8 +201,8 @@ impl FileBytes {
     /// the read.
     pub(crate) fn get(&self, range: Range<FilePos>) -> io::Result<Cow<'_, [u8]>> {
         match &self.0 {
-            Source::Mapped(map) => map.slice(range).map(Cow::Borrowed).ok_or(io::ErrorKind::UnexpectedEof.into()),
-            Source::Read(bytes) => {
+            ByteSource::Mapped(map) => map.slice(range).map(Cow::Borrowed).ok_or(io::ErrorKind::UnexpectedEof.into()),
+            ByteSource::Read(bytes) => {
                 let mut copy = Vec::new();
                 bytes.read(&mut copy, range)?;
                 Ok(Cow::Owned(copy))
@@ -207,12 +213,12 @@ impl FileBytes {
     /// Like [`get`](FileBytes::get), but replaces the content of `buffer` with the bytes.
     pub(crate) fn read(&self, buffer: &mut Vec<u8>, range: Range<FilePos>) -> io::Result<()> {
         match &self.0 {
-            Source::Mapped(map) => {
+            ByteSource::Mapped(map) => {
                 buffer.clear();
                 buffer.extend_from_slice(map.slice(range).ok_or(io::ErrorKind::UnexpectedEof)?);
                 Ok(())
             }
-            Source::Read(bytes) => bytes.read(buffer, range),
+            ByteSource::Read(bytes) => bytes.read(buffer, range),
         }
     }
 }
@@ -223,7 +229,7 @@ const PROBED_MIN: usize = 256 * 1024;
 /// Chunk size for reads whose only purpose is to fill the page cache.
 const WARM_UP_LEN: FilePos = 256 * 1024;
 
-impl ReadBytes {
+impl PreadSource {
     fn read(&self, buffer: &mut Vec<u8>, range: Range<FilePos>) -> io::Result<()> {
         if range.start > range.end || range.end > self.published.load(Ordering::Acquire) {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -235,8 +241,8 @@ impl ReadBytes {
             resize_with_zeros(buffer, len);
         }
         let read = match &self.file {
-            ReadFile::Open(file) => file.read_at(buffer, pos)?,
-            ReadFile::Written(handle) => handle.get()?.read_at(buffer, pos)?,
+            PreadFile::Open(file) => file.read_at(buffer, pos)?,
+            PreadFile::Evictable(handle) => handle.get()?.read_at(buffer, pos)?,
         };
         if read < len { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
     }
@@ -261,7 +267,7 @@ mod tests {
     fn only_published_bytes_are_readable_in_both_modes() {
         for mode in MODES {
             let (_dir, file) = open(b"hello world");
-            let read = || ReadFile::Open(Arc::clone(&file));
+            let read = || PreadFile::Open(Arc::clone(&file));
             let bytes = FileBytes::new(mode, &*file, read, 100, &Arc::new(5.into()));
             assert_eq!((bytes.capacity(), bytes.published()), (100, 5));
             assert_eq!(*bytes.get(1..5).unwrap(), *b"ello");
@@ -280,7 +286,7 @@ mod tests {
         let content: Vec<_> = (0..3_000_000_u32).map(|number| number as u8).collect();
         for mode in MODES {
             let (_dir, file) = open(&content);
-            let bytes = FileBytes::of_whole(mode, Arc::clone(&file), 3_000_000).unwrap();
+            let bytes = FileBytes::with_fixed_len(mode, Arc::clone(&file), 3_000_000).unwrap();
             bytes.warm_up(100_000..2_900_000).unwrap();
             assert_eq!(bytes.is_cached(100_000..2_900_000), mode == ReadMode::Mmap && cfg!(target_os = "linux"));
             bytes.read_ahead(2_900_000..3_000_000);
@@ -298,7 +304,7 @@ mod tests {
         if file.drop_cache().unwrap() {
             return println!("skipped: this file system has no device");
         }
-        let bytes = FileBytes::of_whole(ReadMode::Mmap, file, 8 << 20).unwrap();
+        let bytes = FileBytes::with_fixed_len(ReadMode::Mmap, file, 8 << 20).unwrap();
         let middle = (4 << 20)..(5 << 20);
         assert!(!bytes.is_cached(middle.clone()));
         bytes.warm_up(middle.clone()).unwrap();
@@ -309,15 +315,15 @@ mod tests {
     fn file_shorter_than_expected_is_rejected() {
         for mode in MODES {
             let (_dir, file) = open(b"hello");
-            assert!(FileBytes::of_whole(mode, Arc::clone(&file), 6).is_err());
-            assert_eq!(*FileBytes::of_whole(mode, file, 5).unwrap().get(0..5).unwrap(), *b"hello");
+            assert!(FileBytes::with_fixed_len(mode, Arc::clone(&file), 6).is_err());
+            assert_eq!(*FileBytes::with_fixed_len(mode, file, 5).unwrap().get(0..5).unwrap(), *b"hello");
         }
     }
 
     #[test]
     fn pread_of_truncated_file_returns_an_error() {
         let (_dir, file) = open(&[7; 20_000]);
-        let bytes = FileBytes::of_whole(ReadMode::Pread, Arc::clone(&file), 20_000).unwrap();
+        let bytes = FileBytes::with_fixed_len(ReadMode::Pread, Arc::clone(&file), 20_000).unwrap();
         file.set_len(100).unwrap();
         assert_eq!(bytes.get(8192..8200).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         assert_eq!(*bytes.get(0..100).unwrap(), [7; 100]);

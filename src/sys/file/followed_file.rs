@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::file_bytes::{FileBytes, ReadFile};
+use super::file_bytes::{FileBytes, PreadFile};
 use crate::sync::Arc;
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use crate::sys::file_system::map_follows_writes;
@@ -29,7 +29,7 @@ impl FollowedFile {
     pub(crate) fn open(disk: &dyn Disk, path: &Path, capacity: FilePos, mode: ReadMode) -> io::Result<Self> {
         let file = disk.open(path, OpenMode::Read)?;
         let mode = if map_follows_writes(file.as_file()) { mode } else { ReadMode::Pread };
-        let read = || ReadFile::Open(Arc::clone(&file));
+        let read = || PreadFile::Open(Arc::clone(&file));
         let bytes = Arc::new(FileBytes::new(mode, &*file, read, capacity, &Arc::default()));
         Ok(FollowedFile { path: path.to_owned(), file, bytes, sync_failed: false })
     }
@@ -45,21 +45,21 @@ impl FollowedFile {
     }
 
     /// Makes the content durable. After a failure every later call fails too, unless the sync was only
-    /// [denied](is_sync_refused).
+    /// [denied](is_sync_denied).
     pub(crate) fn sync(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if self.sync_failed {
             return Err(io::Error::other("an earlier sync of the file failed"));
         }
         let mut synced = self.file.sync(SyncPoint::FollowedSegment);
         // Another program may have blocked write access when the file was opened.
-        if synced.as_ref().is_err_and(is_sync_refused)
-            && let Ok(again) = disk.open(&self.path, OpenMode::Read)
-            && again.inode()? == self.file.inode()?
+        if synced.as_ref().is_err_and(is_sync_denied)
+            && let Ok(reopened) = disk.open(&self.path, OpenMode::Read)
+            && reopened.inode()? == self.file.inode()?
         {
-            self.file = again;
+            self.file = reopened;
             synced = self.file.sync(SyncPoint::FollowedSegment);
         }
-        synced.inspect_err(|error| self.sync_failed = !is_sync_refused(error))
+        synced.inspect_err(|error| self.sync_failed = !is_sync_denied(error))
     }
 
     /// Makes the bytes up to `end` readable. Fails if `end` exceeds the file's length or the capacity.
@@ -74,6 +74,6 @@ impl FollowedFile {
 
 /// Returns whether a sync was denied before it started, so that no data was lost. Windows denies syncs on a handle
 /// without write access.
-pub(crate) fn is_sync_refused(error: &io::Error) -> bool {
+pub(crate) fn is_sync_denied(error: &io::Error) -> bool {
     cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied
 }

@@ -4,7 +4,7 @@ use std::io;
 
 /// Maximum number of consecutive retries after `EAGAIN`. Local file systems never return it, and one that always does
 /// must not hang the caller.
-const AGAIN_MAX: usize = 16;
+const EAGAIN_RETRIES_MAX: usize = 16;
 
 /// Fills `buffer` from position `pos`, calling `read` as often as needed. Returns the number of bytes read, which is
 /// short only at the end of the file.
@@ -13,12 +13,12 @@ pub(in crate::sys) fn read_full(
     pos: u64,
     mut read: impl FnMut(&mut [u8], u64) -> io::Result<usize>,
 ) -> io::Result<usize> {
-    let (mut filled, mut refused) = (0, 0);
+    let (mut filled, mut retries) = (0, 0);
     while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
         match read(rest, pos + filled as u64) {
             Ok(0) => break,
-            Ok(count) => (filled, refused) = (filled + count, 0),
-            Err(error) => ask_again(error, &mut refused)?,
+            Ok(count) => (filled, retries) = (filled + count, 0),
+            Err(error) => check_retryable(error, &mut retries)?,
         }
     }
     Ok(filled)
@@ -31,12 +31,12 @@ pub(in crate::sys) fn write_full(
     pos: u64,
     mut write: impl FnMut(&[u8], u64) -> io::Result<usize>,
 ) -> io::Result<()> {
-    let (mut written, mut refused) = (0, 0);
+    let (mut written, mut retries) = (0, 0);
     while let Some(rest) = bytes.get(written..).filter(|rest| !rest.is_empty()) {
         match write(rest, pos + written as u64) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()), // retrying would loop forever
-            Ok(count) => (written, refused) = (written + count, 0),
-            Err(error) => ask_again(error, &mut refused)?,
+            Ok(count) => (written, retries) = (written + count, 0),
+            Err(error) => check_retryable(error, &mut retries)?,
         }
     }
     Ok(())
@@ -44,11 +44,11 @@ pub(in crate::sys) fn write_full(
 
 /// Returns `Ok` if the I/O call should be retried after `error`: always after `EINTR`, and a limited number of times
 /// after `EAGAIN`.
-pub(in crate::sys) fn ask_again(error: io::Error, refused: &mut usize) -> io::Result<()> {
+pub(in crate::sys) fn check_retryable(error: io::Error, retries: &mut usize) -> io::Result<()> {
     match error.kind() {
         io::ErrorKind::Interrupted => Ok(()),
-        io::ErrorKind::WouldBlock if *refused < AGAIN_MAX => {
-            *refused += 1;
+        io::ErrorKind::WouldBlock if *retries < EAGAIN_RETRIES_MAX => {
+            *retries += 1;
             Ok(())
         }
         _ => Err(error),
@@ -65,8 +65,8 @@ mod tests {
 
     /// Returns a fake I/O call that replays `script`. Each entry is a maximum byte count or an error.
     fn scripted(script: &[Result<usize, io::ErrorKind>]) -> impl FnMut(usize) -> io::Result<usize> {
-        let mut answers = script.iter().copied();
-        move |len| match answers.next().expect("the script should have a result for every call") {
+        let mut results = script.iter().copied();
+        move |len| match results.next().expect("the script should have a result for every call") {
             Ok(count) => Ok(count.min(len)),
             Err(kind) => Err(kind.into()),
         }
@@ -74,10 +74,10 @@ mod tests {
 
     /// Writes ten bytes at position 100 through the scripted call. Returns the result and the bytes written.
     fn write_ten(script: &[Result<usize, io::ErrorKind>]) -> (io::Result<()>, Vec<u8>) {
-        let (mut answer, mut file) = (scripted(script), Vec::new());
+        let (mut next_result, mut file) = (scripted(script), Vec::new());
         let outcome = write_full(b"0123456789", 100, |rest, pos| {
             assert_eq!(pos, 100 + file.len() as u64, "each write should continue where the previous one ended");
-            let count = answer(rest.len())?;
+            let count = next_result(rest.len())?;
             file.extend_from_slice(&rest[..count]);
             Ok(count)
         });
@@ -86,10 +86,10 @@ mod tests {
 
     /// Reads ten bytes at position 100 through the scripted call. Returns the result and the buffer.
     fn read_ten(script: &[Result<usize, io::ErrorKind>]) -> (io::Result<usize>, Vec<u8>) {
-        let (mut answer, mut buffer, mut next) = (scripted(script), vec![b'-'; 10], 0);
+        let (mut next_result, mut buffer, mut next) = (scripted(script), vec![b'-'; 10], 0);
         let outcome = read_full(&mut buffer, 100, |rest, pos| {
             assert_eq!(pos, 100 + next as u64, "each read should continue where the previous one ended");
-            let count = answer(rest.len())?;
+            let count = next_result(rest.len())?;
             rest[..count].copy_from_slice(&b"0123456789"[next..next + count]);
             next += count;
             Ok(count)
@@ -127,11 +127,12 @@ mod tests {
         write_ten(&script).0.unwrap();
         assert_eq!(read_ten(&script).0.unwrap(), 10);
 
-        let enough = [&[Err(EAGAIN); AGAIN_MAX][..], &[Ok(5)], &[Err(EAGAIN); AGAIN_MAX], &[Ok(5)]].concat();
+        let enough =
+            [&[Err(EAGAIN); EAGAIN_RETRIES_MAX][..], &[Ok(5)], &[Err(EAGAIN); EAGAIN_RETRIES_MAX], &[Ok(5)]].concat();
         write_ten(&enough).0.unwrap();
         assert_eq!(read_ten(&enough).0.unwrap(), 10);
 
-        let too_often = [Err(EAGAIN); AGAIN_MAX + 1];
+        let too_often = [Err(EAGAIN); EAGAIN_RETRIES_MAX + 1];
         assert_eq!(write_ten(&too_often).0.unwrap_err().kind(), EAGAIN);
         assert_eq!(read_ten(&too_often).0.unwrap_err().kind(), EAGAIN);
     }

@@ -10,7 +10,7 @@ use crate::sys::sync::sync_point::SyncPoint;
 
 /// The path of a file, and its descriptor while it is open.
 #[derive(Debug)]
-pub(in crate::sys) struct Handle {
+pub(in crate::sys) struct EvictableFile {
     pub(in crate::sys) disk: Arc<dyn Disk>,
     pub(in crate::sys) path: PathBuf,
     pub(in crate::sys) open_files: Arc<OpenFiles>,
@@ -30,7 +30,7 @@ pub(in crate::sys) struct Handle {
     pub(in crate::sys) retired: Arc<AtomicBool>,
 }
 
-impl Handle {
+impl EvictableFile {
     /// Returns the open file, reopening it if it was evicted.
     pub(in crate::sys) fn get(self: &Arc<Self>) -> io::Result<Arc<dyn DiskFile>> {
         self.used.store(true, Ordering::Relaxed);
@@ -44,18 +44,18 @@ impl Handle {
         }
         *file = Some(Arc::clone(&opened));
         drop(file);
-        self.note();
+        self.register();
         Ok(opened)
     }
 
     /// Registers the open descriptor with `OpenFiles`, which may evict another one.
-    pub(in crate::sys) fn note(self: &Arc<Self>) {
-        let weak: Weak<Handle> = Arc::downgrade(self);
-        self.open_files.handles.note(weak);
+    pub(in crate::sys) fn register(self: &Arc<Self>) {
+        let weak: Weak<EvictableFile> = Arc::downgrade(self);
+        self.open_files.handles.register(weak);
     }
 }
 
-impl Handle {
+impl EvictableFile {
     /// Syncs the descriptor if it is open. Returns `None` if another thread holds one of its locks. After a failure,
     /// every later sync fails too.
     fn try_sync(&self) -> Option<()> {
@@ -70,12 +70,12 @@ impl Handle {
 
     /// Reopens the file and syncs it. Returns false if that is not possible right now. After a failed sync, every later
     /// sync fails too.
-    pub(in crate::sys) fn sync_again(self: &Arc<Self>) -> bool {
+    pub(in crate::sys) fn reopen_and_sync(self: &Arc<Self>) -> bool {
         self.get().is_ok() && self.try_sync().is_some()
     }
 }
 
-impl Evict for Handle {
+impl Evict for EvictableFile {
     fn try_evict(&self) -> Eviction {
         if self.used.swap(false, Ordering::Relaxed) {
             return Eviction::Keep;

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use super::deferred_drop::Garbage;
+use super::deferred_drop::DropQueue;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
 use crate::sys::file_system::maps_allowed;
-use crate::sys::running_mark::RunningMark;
+use crate::sys::running_mark::RunningMarker;
 use crate::sys::sync::sync_times::SyncTimes;
 use crate::sys::system::handles_allowed;
 use crate::types::ReadMode;
@@ -29,25 +29,25 @@ pub(crate) enum Eviction {
 /// Keeps at most `limit` resources open with the clock algorithm, which evicts the oldest one that was not used
 /// recently. Resources that cannot be evicted stay open, so the limit applies only to the others.
 #[derive(Debug)]
-pub(crate) struct Bounded {
+pub(crate) struct EvictionQueue {
     limit: usize,
     open: Mutex<VecDeque<Weak<dyn Evict>>>,
 }
 
 /// Maximum number of eviction attempts per registration, so that no caller has to scan a long run of resources in use.
-const TRIES_MAX: usize = 64;
+const EVICTION_ATTEMPTS_MAX: usize = 64;
 
-impl Bounded {
+impl EvictionQueue {
     pub(crate) fn new(limit: usize) -> Self {
-        Bounded { limit: limit.max(1), open: Mutex::default() }
+        EvictionQueue { limit: limit.max(1), open: Mutex::default() }
     }
 
     /// Registers a newly opened resource, and evicts others if the limit is exceeded. Call it at most once each time
     /// the resource is opened.
-    pub(crate) fn note(&self, opened: Weak<dyn Evict>) {
+    pub(crate) fn register(&self, opened: Weak<dyn Evict>) {
         let mut open = self.open.lock();
         open.push_back(opened);
-        for _ in 0..TRIES_MAX {
+        for _ in 0..EVICTION_ATTEMPTS_MAX {
             if open.len() <= self.limit {
                 return;
             }
@@ -77,16 +77,16 @@ pub(crate) struct OpenFiles {
     /// How segments are read.
     pub(crate) read_mode: ReadMode,
     /// Descriptors of files that are appended to.
-    pub(crate) handles: Bounded,
+    pub(crate) handles: EvictionQueue,
     /// Maps of sealed segments, or their descriptors in `pread` mode.
-    pub(crate) maps: Bounded,
+    pub(crate) maps: EvictionQueue,
     /// Maps of active segments.
-    pub(crate) written_maps: Bounded,
+    pub(crate) active_maps: EvictionQueue,
     /// Unmaps large unused maps in the background.
-    pub(crate) garbage: Garbage,
+    pub(crate) drop_queue: DropQueue,
     /// The marker file that lets the next open trust the page cache after a process kill. The first I/O failure removes
     /// it.
-    pub(crate) running: RunningMark,
+    pub(crate) running: RunningMarker,
     /// Statistics on the duration of syncs.
     pub(crate) sync_times: SyncTimes,
     /// Whether opening files is forbidden, because their paths may now name other files. Set once, before the directory
@@ -109,19 +109,19 @@ impl OpenFiles {
     /// while they are mapped.
     pub(crate) fn with_mode(read_mode: ReadMode, handles_max: usize, maps_max: usize) -> Arc<Self> {
         let read_mode = if maps_allowed() == 0 { ReadMode::Pread } else { read_mode };
-        let written_maps_max = if maps_max < MAPS_MAX_DEFAULT { maps_max } else { maps_allowed() / 2 };
+        let active_maps_max = if maps_max < MAPS_MAX_DEFAULT { maps_max } else { maps_allowed() / 2 };
         let maps_max = match read_mode {
             ReadMode::Mmap => maps_max,
             ReadMode::Pread => maps_max.min(handles_max),
         };
-        let [handles, maps, written_maps] = [handles_max, maps_max, written_maps_max].map(Bounded::new);
+        let [handles, maps, active_maps] = [handles_max, maps_max, active_maps_max].map(EvictionQueue::new);
         Arc::new(OpenFiles {
             read_mode,
             handles,
             maps,
-            written_maps,
-            garbage: Garbage::default(),
-            running: RunningMark::default(),
+            active_maps,
+            drop_queue: DropQueue::default(),
+            running: RunningMarker::default(),
             sync_times: SyncTimes::default(),
             closed: AtomicBool::new(false),
         })
@@ -131,7 +131,7 @@ impl OpenFiles {
     /// block.
     #[cfg(feature = "server")]
     pub(crate) fn reads_from_maps(&self) -> bool {
-        self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::was_map_refused()
+        self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::has_map_failed()
     }
 
     /// Forbids opening further files by path. Files that are already open stay open.
@@ -156,13 +156,13 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Default)]
-    struct Thing {
+    struct FakeResource {
         open: AtomicBool,
         used: AtomicBool,
         pinned: bool,
     }
 
-    impl Evict for Thing {
+    impl Evict for FakeResource {
         fn try_evict(&self) -> Eviction {
             if self.pinned {
                 return Eviction::Forget;
@@ -175,38 +175,38 @@ mod tests {
         }
     }
 
-    fn open(bounded: &Bounded, pinned: bool) -> Arc<Thing> {
-        let thing = Arc::new(Thing { open: true.into(), used: false.into(), pinned });
-        let weak: Weak<dyn Evict> = Arc::downgrade(&(Arc::clone(&thing) as Arc<dyn Evict>));
-        bounded.note(weak);
-        thing
+    fn open(queue: &EvictionQueue, pinned: bool) -> Arc<FakeResource> {
+        let resource = Arc::new(FakeResource { open: true.into(), used: false.into(), pinned });
+        let weak: Weak<dyn Evict> = Arc::downgrade(&(Arc::clone(&resource) as Arc<dyn Evict>));
+        queue.register(weak);
+        resource
     }
 
-    fn open_count(things: &[Arc<Thing>]) -> usize {
-        things.iter().filter(|thing| thing.open.load(Ordering::Relaxed)).count()
+    fn open_count(resources: &[Arc<FakeResource>]) -> usize {
+        resources.iter().filter(|resource| resource.open.load(Ordering::Relaxed)).count()
     }
 
     #[test]
     fn oldest_resource_is_evicted_unless_recently_used() {
-        let bounded = Bounded::new(3);
-        let things: Vec<_> = (0..3).map(|_| open(&bounded, false)).collect();
-        things[0].used.store(true, Ordering::Relaxed);
-        let more = open(&bounded, false);
-        let is_open = |thing: &Arc<Thing>| thing.open.load(Ordering::Relaxed);
-        assert_eq!(things.iter().map(is_open).collect::<Vec<_>>(), [true, false, true]);
+        let queue = EvictionQueue::new(3);
+        let resources: Vec<_> = (0..3).map(|_| open(&queue, false)).collect();
+        resources[0].used.store(true, Ordering::Relaxed);
+        let more = open(&queue, false);
+        let is_open = |resource: &Arc<FakeResource>| resource.open.load(Ordering::Relaxed);
+        assert_eq!(resources.iter().map(is_open).collect::<Vec<_>>(), [true, false, true]);
         assert!(is_open(&more));
-        assert_eq!(bounded.len(), 3);
+        assert_eq!(queue.len(), 3);
     }
 
     #[test]
     fn pinned_and_dropped_resources_do_not_count_toward_the_limit() {
-        let bounded = Bounded::new(2);
-        let pinned: Vec<_> = (0..10).map(|_| open(&bounded, true)).collect();
+        let queue = EvictionQueue::new(2);
+        let pinned: Vec<_> = (0..10).map(|_| open(&queue, true)).collect();
         assert_eq!(open_count(&pinned), 10);
         for _ in 0..100 {
-            open(&bounded, false); // dropped immediately
+            open(&queue, false); // dropped immediately
         }
-        let things: Vec<_> = (0..10).map(|_| open(&bounded, false)).collect();
-        assert_eq!(open_count(&things), 2);
+        let resources: Vec<_> = (0..10).map(|_| open(&queue, false)).collect();
+        assert_eq!(open_count(&resources), 2);
     }
 }

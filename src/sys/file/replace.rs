@@ -11,15 +11,15 @@ use crate::sys::sync::sync_point::SyncPoint;
 pub(crate) const TEMPORARY: &str = "thalweg.tmp";
 
 /// Name of the temporary file for segment copies. It is separate so that appends need not wait for checkpoint writes.
-pub(crate) const SEGMENT_BESIDE: &str = "thalweg-segment.tmp";
+pub(crate) const SEGMENT_TEMPORARY: &str = "thalweg-segment.tmp";
 
 /// Name of the temporary file for copies of unverified segments left by a killed process. It is separate so that
 /// appends need not wait for their verification.
-pub(crate) const INHERITED_BESIDE: &str = "thalweg-inherited.tmp";
+pub(crate) const UNVERIFIED_TEMPORARY: &str = "thalweg-inherited.tmp";
 
 /// Describes why a small file cannot be parsed, for use in a message. Files that duplicate other files are written
 /// without a sync, so a power loss can leave them empty.
-pub(crate) fn damage_of(disk: &dyn Disk, path: &Path) -> &'static str {
+pub(crate) fn describe_damage(disk: &dyn Disk, path: &Path) -> &'static str {
     let mut content = [0; 4096];
     let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0)).unwrap_or(0);
     let is_blank = content.iter().take(read).all(|byte| *byte == 0);
@@ -46,25 +46,25 @@ pub(crate) fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<Arc<d
 pub(crate) fn write_atomically(disk: &dyn Disk, path: &Path, content: &[u8], points: [SyncPoint; 2]) -> io::Result<()> {
     // Use one fixed temporary name per directory, because a topic file's name may be too long for a suffix (the limit
     // is 255 bytes). Each directory has one writer at a time.
-    write_by_way_of(disk, TEMPORARY, path, content, points)
+    write_via_temporary(disk, TEMPORARY, path, content, points)
 }
 
 /// Like [`write_atomically`], but with a temporary file name that no other writer uses.
-pub(crate) fn write_by_way_of(
+pub(crate) fn write_via_temporary(
     disk: &dyn Disk,
-    beside: &str,
+    temporary: &str,
     path: &Path,
     content: &[u8],
     points: [SyncPoint; 2],
 ) -> io::Result<()> {
     let [content_point, name_point] = points;
     let dir = path.parent().unwrap_or(Path::new("."));
-    let beside = dir.join(beside);
-    let file = create_temporary(disk, &beside)?;
+    let temporary = dir.join(temporary);
+    let file = create_temporary(disk, &temporary)?;
     file.write_at(content, 0)?;
     file.sync(content_point)?;
     drop(file);
-    disk.rename(&beside, path)?;
+    disk.rename(&temporary, path)?;
     disk.sync_dir(dir, name_point)
 }
 
@@ -88,24 +88,24 @@ pub(crate) fn write_copy(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Re
 /// Replaces the file at `path` with a copy of its first `len` bytes. Hard links to the old file and maps of it keep all
 /// its bytes. The replacement is durable once the directory is synced.
 pub(crate) fn replace_with_copy(disk: &dyn Disk, path: &Path, len: u64, point: SyncPoint) -> io::Result<()> {
-    replace_by_way_of(disk, SEGMENT_BESIDE, path, len, point)
+    replace_via_temporary(disk, SEGMENT_TEMPORARY, path, len, point)
 }
 
 /// Like [`replace_with_copy`], but with a temporary file name that no other writer uses.
-pub(crate) fn replace_by_way_of(
+pub(crate) fn replace_via_temporary(
     disk: &dyn Disk,
-    beside: &str,
+    temporary: &str,
     path: &Path,
     len: u64,
     point: SyncPoint,
 ) -> io::Result<()> {
     let dir = path.parent().unwrap_or(Path::new("."));
-    let beside = dir.join(beside);
-    let (file, copied) = (disk.open(path, OpenMode::Read)?, create_temporary(disk, &beside)?);
+    let temporary = dir.join(temporary);
+    let (file, copied) = (disk.open(path, OpenMode::Read)?, create_temporary(disk, &temporary)?);
     let written = copy(&*file, &*copied, len).and_then(|()| copied.sync(point));
     drop((file, copied)); // not every platform can replace an open file
-    written.and_then(|()| disk.rename(&beside, path)).inspect_err(|_| {
-        let _ = disk.remove_file(&beside); // free the disk space
+    written.and_then(|()| disk.rename(&temporary, path)).inspect_err(|_| {
+        let _ = disk.remove_file(&temporary); // free the disk space
     })
 }
 
@@ -116,16 +116,16 @@ pub(crate) fn rewrite(file: &dyn DiskFile, len: u64) -> io::Result<()> {
 
 /// Copies the first `len` bytes of one file to another, or to itself.
 fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> io::Result<()> {
-    const PIECE: u64 = 256 * 1024;
-    let (mut piece, mut at) = (vec![0; PIECE as usize], 0);
-    while at < len {
-        let Some(room) = piece.get_mut(..(len - at).min(PIECE) as usize) else { break };
-        let read = from.read_at(room, at)?;
-        let Some(bytes) = room.get(..read).filter(|bytes| !bytes.is_empty()) else {
+    const CHUNK_LEN: u64 = 256 * 1024;
+    let (mut buffer, mut position) = (vec![0; CHUNK_LEN as usize], 0);
+    while position < len {
+        let Some(chunk) = buffer.get_mut(..(len - position).min(CHUNK_LEN) as usize) else { break };
+        let read = from.read_at(chunk, position)?;
+        let Some(bytes) = chunk.get(..read).filter(|bytes| !bytes.is_empty()) else {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };
-        to.write_at(bytes, at)?;
-        at += read as u64;
+        to.write_at(bytes, position)?;
+        position += read as u64;
     }
     Ok(())
 }

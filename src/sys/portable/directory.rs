@@ -11,20 +11,20 @@ use crate::sync::Mutex;
 /// A data directory that is protected from other writers by a lock file. On Windows it cannot be renamed or removed
 /// while that file is open. On other platforms it is accessed by path.
 #[derive(Debug)]
-pub(crate) struct HeldDirectory {
+pub(crate) struct PinnedDirectory {
     path: PathBuf,
     files: LockFiles,
     /// The open lock file. `None` before locking and after release.
     lock: Mutex<Option<File>>,
 }
 
-impl HeldDirectory {
+impl PinnedDirectory {
     /// Opens the directory at `path` without locking it.
     pub(crate) fn open(path: &Path, files: LockFiles) -> io::Result<Self> {
         if !fs::metadata(path)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        Ok(HeldDirectory { path: path.to_owned(), files, lock: Mutex::new(None) })
+        Ok(PinnedDirectory { path: path.to_owned(), files, lock: Mutex::new(None) })
     }
 
     /// Returns the path at which the directory was opened.
@@ -32,7 +32,7 @@ impl HeldDirectory {
         &self.path
     }
 
-    /// Locks the directory until [`release`](HeldDirectory::release) is called. Fails immediately if it is already
+    /// Locks the directory until [`release`](PinnedDirectory::release) is called. Fails immediately if it is already
     /// locked.
     pub(crate) fn lock(&self) -> Result<(), LockFailure> {
         *self.lock.lock() = Some(calls::lock(&self.path.join(self.files.lock))?);
@@ -40,7 +40,7 @@ impl HeldDirectory {
     }
 
     /// Does nothing. The marker file is only locked on platforms where a locked file can be deleted.
-    pub(crate) fn lock_mark(&self) {}
+    pub(crate) fn lock_marker(&self) {}
 
     /// Releases the directory lock.
     pub(crate) fn release(&self) {
@@ -52,7 +52,7 @@ impl HeldDirectory {
     }
 }
 
-impl Drop for HeldDirectory {
+impl Drop for PinnedDirectory {
     fn drop(&mut self) {
         self.release();
     }

@@ -22,7 +22,7 @@ pub(crate) struct RealDisk {
 
 impl RealDisk {
     /// Creates the disk. The read mode is ignored, because this implementation never maps files.
-    pub(crate) fn reading(_mode: ReadMode) -> Self {
+    pub(crate) fn with_read_mode(_mode: ReadMode) -> Self {
         RealDisk::default()
     }
 
@@ -80,7 +80,7 @@ impl Disk for RealDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = match mode {
-            OpenMode::Read | OpenMode::Device => calls::open_to_read(path)?,
+            OpenMode::Read | OpenMode::Direct => calls::open_to_read(path)?,
             OpenMode::Write => OpenOptions::new().read(true).write(true).open(path)?,
             OpenMode::Create => OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?,
         };

@@ -52,10 +52,10 @@ impl Mapping {
 
 /// An uninhabited stand-in for the writable map. Files are written with system calls instead.
 #[derive(Debug)]
-pub(crate) enum Window {}
+pub(crate) enum WriteMap {}
 
-impl Window {
-    pub(crate) fn at(&mut self, _pos: FilePos, _len: usize) -> Option<&mut [u8]> {
+impl WriteMap {
+    pub(crate) fn slice_mut(&mut self, _pos: FilePos, _len: usize) -> Option<&mut [u8]> {
         match *self {}
     }
 }

@@ -2,12 +2,12 @@
 
 /// Identifies the process that created this value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Process;
+pub(crate) struct ForkGuard;
 
-impl Process {
+impl ForkGuard {
     /// Returns the identity of the calling process.
     pub(crate) fn current() -> Self {
-        Process
+        ForkGuard
     }
 
     /// Always succeeds. The Unix implementation fails in a forked child.

@@ -14,7 +14,7 @@ pub(super) type Link = usize;
 
 /// A file name together with its parent directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct EntryName {
     pub(super) dir: Inode,
     pub(super) name: String,
 }
@@ -25,18 +25,18 @@ pub(super) struct Place {
 pub(super) struct EntryChange {
     pub(super) link: Link,
     pub(super) inode: Inode,
-    pub(super) from: Option<Place>,
-    pub(super) to: Option<Place>,
+    pub(super) from: Option<EntryName>,
+    pub(super) to: Option<EntryName>,
 }
 
 /// An event that affects the state of the simulated device.
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(super) enum DiskChange {
     /// A file that existed before the simulation, and is therefore durable. `content` is `None` for a directory.
-    Found {
+    Preexisting {
         link: Link,
         inode: Inode,
-        place: Option<Place>,
+        entry_name: Option<EntryName>,
         content: Option<Arc<[u8]>>,
     },
     /// A new file or directory that has no name yet.

@@ -13,10 +13,10 @@ use crate::types::Timestamp;
 /// Each reading of the monotonic time also advances it by 0.1 ms, so that calls with a timeout expire without really
 /// waiting. For example, `consumer.poll(Duration::from_secs(1))` on an empty topic takes one second of simulated time.
 #[derive(Clone, Debug)]
-pub struct SimulatedClock(Arc<Time>);
+pub struct SimulatedClock(Arc<ClockState>);
 
 #[derive(Debug)]
-struct Time {
+struct ClockState {
     /// Lies far in the real past, so that the system treats every deadline on this clock as expired and never blocks on
     /// it.
     start: Instant,
@@ -24,28 +24,28 @@ struct Time {
     /// The simulated boot id, which distinguishes this clock from others.
     boot: Uuid,
     /// Total adjustment of the wall clock in milliseconds. Negative if it was set back.
-    set_ms: AtomicI64,
+    wall_offset_ms: AtomicI64,
 }
 
 /// The wall clock at the start: 2023-11-14, 22:13:20 UTC.
 const START_MS: Timestamp = 1_700_000_000_000;
 
 /// Microseconds by which each reading of the monotonic time advances the clock.
-const LOOK_US: u64 = 100;
+const TICK_PER_READ_US: u64 = 100;
 
 /// How far the start lies in the past.
-const PAST: Duration = Duration::from_secs(100 * 365 * 86_400);
+const START_AGE: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 impl SimulatedClock {
     #[expect(clippy::disallowed_methods, reason = "a clock implementation needs a real instant as its origin")]
     pub(super) fn new() -> Self {
         let now = Instant::now();
-        let start = now.checked_sub(PAST).unwrap_or(now);
-        SimulatedClock(Arc::new(Time {
+        let start = now.checked_sub(START_AGE).unwrap_or(now);
+        SimulatedClock(Arc::new(ClockState {
             start,
             elapsed_us: AtomicU64::new(0),
             boot: Uuid::new_v4(),
-            set_ms: AtomicI64::new(0),
+            wall_offset_ms: AtomicI64::new(0),
         }))
     }
 
@@ -57,14 +57,14 @@ impl SimulatedClock {
 
     /// Moves the wall clock by `by_ms` milliseconds, backward if negative, without changing the monotonic time.
     pub fn set_wall_clock(&self, by_ms: i64) {
-        self.0.set_ms.fetch_add(by_ms, Ordering::SeqCst);
+        self.0.wall_offset_ms.fetch_add(by_ms, Ordering::SeqCst);
     }
 
     /// Returns the wall clock in milliseconds since the Unix epoch, as used for record timestamps.
     pub fn timestamp(&self) -> Timestamp {
         let elapsed_ms = self.0.elapsed_us.load(Ordering::SeqCst) / 1000;
         let time = START_MS.saturating_add(Timestamp::try_from(elapsed_ms).unwrap_or(Timestamp::MAX));
-        time.saturating_add(self.0.set_ms.load(Ordering::SeqCst))
+        time.saturating_add(self.0.wall_offset_ms.load(Ordering::SeqCst))
     }
 }
 
@@ -74,7 +74,7 @@ impl Clock for SimulatedClock {
     }
 
     fn instant(&self) -> Instant {
-        let elapsed_us = self.0.elapsed_us.fetch_add(LOOK_US, Ordering::SeqCst);
+        let elapsed_us = self.0.elapsed_us.fetch_add(TICK_PER_READ_US, Ordering::SeqCst);
         let elapsed = Duration::from_micros(elapsed_us);
         self.0.start.checked_add(elapsed).unwrap_or(self.0.start)
     }
@@ -83,7 +83,7 @@ impl Clock for SimulatedClock {
         Duration::from_micros(self.0.elapsed_us.load(Ordering::SeqCst))
     }
 
-    fn boot(&self) -> Option<String> {
+    fn boot_id(&self) -> Option<String> {
         Some(self.0.boot.to_string())
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::cut::Chance;
+use super::cut::SurvivalOdds;
 use super::random::Random;
 use crate::sync::Arc;
 use crate::types::resize_with_zeros;
@@ -16,13 +16,13 @@ const SECTOR: u64 = 512;
 
 /// The state of one file on the simulated device.
 #[derive(Debug, Default)]
-pub(super) struct Content {
+pub(super) struct FileContent {
     /// The content that syncs have made durable.
     stable: Vec<u8>,
     /// Stale bytes after `stable` in the same block. Reads do not show them, and writing the block erases them.
     tail: Vec<u8>,
     /// The changes since the last successful sync, by page number and in order.
-    pages: BTreeMap<u64, Vec<Piece>>,
+    pages: BTreeMap<u64, Vec<PageChange>>,
     /// The lengths that the file has had since the last sync.
     lens: Vec<u64>,
     /// The file's current length, as the process sees it.
@@ -31,7 +31,7 @@ pub(super) struct Content {
 
 /// A change within one page.
 #[derive(Debug)]
-struct Piece {
+struct PageChange {
     start: u64,
     end: u64,
     /// The written buffer and this change's start index in it. `None` for a truncated range, which reads as zeros if
@@ -42,9 +42,9 @@ struct Piece {
     dirty: bool,
 }
 
-impl Content {
+impl FileContent {
     pub(super) fn durable(bytes: &[u8]) -> Self {
-        Content { stable: bytes.to_vec(), len: bytes.len() as u64, ..Content::default() }
+        FileContent { stable: bytes.to_vec(), len: bytes.len() as u64, ..FileContent::default() }
     }
 
     pub(super) fn set_tail(&mut self, bytes: &[u8]) {
@@ -56,21 +56,21 @@ impl Content {
         let mut start = pos;
         while start < end {
             let page = start / PAGE;
-            let piece_end = end.min((page + 1) * PAGE);
+            let change_end = end.min((page + 1) * PAGE);
             let from = (start - pos) as usize;
-            self.add(page, Piece { start, end: piece_end, bytes: Some((Arc::clone(bytes), from)), dirty: true });
-            start = piece_end;
+            self.add(page, PageChange { start, end: change_end, bytes: Some((Arc::clone(bytes), from)), dirty: true });
+            start = change_end;
         }
         self.grow(end);
     }
 
     /// Adds a change and marks the whole page dirty, including changes that a failed sync left in it.
-    fn add(&mut self, page: u64, piece: Piece) {
-        let pieces = self.pages.entry(page).or_default();
-        for earlier in pieces.iter_mut() {
+    fn add(&mut self, page: u64, change: PageChange) {
+        let changes = self.pages.entry(page).or_default();
+        for earlier in changes.iter_mut() {
             earlier.dirty = true;
         }
-        pieces.push(piece);
+        changes.push(change);
     }
 
     fn grow(&mut self, len: u64) {
@@ -89,7 +89,7 @@ impl Content {
         for page in len / PAGE..end.div_ceil(PAGE) {
             let (start, end) = (len.max(page * PAGE), (page + 1) * PAGE);
             if self.pages.contains_key(&page) || start < stable_end {
-                self.add(page, Piece { start, end, bytes: None, dirty: true });
+                self.add(page, PageChange { start, end, bytes: None, dirty: true });
             }
         }
         self.len = len;
@@ -99,18 +99,18 @@ impl Content {
     pub(super) fn sync(&mut self) {
         let stable_len = self.stable.len() as u64;
         let last_block = self.pages.get(&(stable_len / PAGE));
-        if self.len != stable_len || last_block.is_some_and(|pieces| pieces.iter().any(|piece| piece.dirty)) {
+        if self.len != stable_len || last_block.is_some_and(|changes| changes.iter().any(|change| change.dirty)) {
             self.tail.clear();
         }
         let longest = self.len.max(self.stable.len() as u64);
         resize_with_zeros(&mut self.stable, longest as usize);
-        for pieces in self.pages.values_mut() {
-            for piece in pieces.iter().filter(|piece| piece.dirty) {
-                piece.apply(&mut self.stable, piece.start..piece.end);
+        for changes in self.pages.values_mut() {
+            for change in changes.iter().filter(|change| change.dirty) {
+                change.apply(&mut self.stable, change.start..change.end);
             }
-            pieces.retain(|piece| !piece.dirty);
+            changes.retain(|change| !change.dirty);
         }
-        self.pages.retain(|_, pieces| !pieces.is_empty());
+        self.pages.retain(|_, changes| !changes.is_empty());
         resize_with_zeros(&mut self.stable, self.len as usize);
         self.lens.clear();
     }
@@ -120,24 +120,24 @@ impl Content {
     pub(super) fn written_back(&self) -> Vec<u8> {
         let mut content = self.stable.clone();
         resize_with_zeros(&mut content, self.len as usize);
-        for piece in self.pages.values().flatten().filter(|piece| piece.dirty) {
-            piece.apply(&mut content, piece.start..piece.end);
+        for change in self.pages.values().flatten().filter(|change| change.dirty) {
+            change.apply(&mut content, change.start..change.end);
         }
         content
     }
 
     /// Marks all written pages clean, as a failed write-back does. Truncations stay pending, because they are metadata.
     pub(super) fn fail_write_back(&mut self) {
-        for piece in self.pages.values_mut().flatten() {
-            piece.dirty &= piece.bytes.is_none();
+        for change in self.pages.values_mut().flatten() {
+            change.dirty &= change.bytes.is_none();
         }
     }
 
     /// Discards changes in clean pages, which exist only in the cache. Returns the position and on-device content of
     /// each discarded page within the file.
     pub(super) fn drop_cache(&mut self) -> Vec<(u64, Vec<u8>)> {
-        let clean = |pieces: &[Piece]| pieces.iter().all(|piece| !piece.dirty);
-        let dropped: Vec<_> = self.pages.iter().filter(|(_, pieces)| clean(pieces)).map(|(page, _)| *page).collect();
+        let clean = |changes: &[PageChange]| changes.iter().all(|change| !change.dirty);
+        let dropped: Vec<_> = self.pages.iter().filter(|(_, changes)| clean(changes)).map(|(page, _)| *page).collect();
         for page in &dropped {
             self.pages.remove(page);
         }
@@ -150,7 +150,7 @@ impl Content {
     }
 
     /// Simulates a power loss. Returns the surviving content, and the rest of the file's last block.
-    pub(super) fn cut(&self, chance: Chance, random: &mut Random) -> (Vec<u8>, Vec<u8>) {
+    pub(super) fn after_power_loss(&self, chance: SurvivalOdds, random: &mut Random) -> (Vec<u8>, Vec<u8>) {
         let stable_len = self.stable.len() as u64;
         let len = match chance.len {
             0 => stable_len,
@@ -166,11 +166,11 @@ impl Content {
         resize_with_zeros(&mut content, len.next_multiple_of(PAGE) as usize);
         // Use a separate generator, so that the bytes beyond the end do not influence the file's content.
         let mut beyond_end = Random::new(len, stable_len ^ chance.content);
-        for (page, pieces) in &self.pages {
+        for (page, changes) in &self.pages {
             for sector in 0..PAGE / SECTOR {
                 let start = page * PAGE + sector * SECTOR;
                 let range = start..start + SECTOR;
-                let touching = || pieces.iter().filter(|piece| piece.start < range.end && range.start < piece.end);
+                let touching = || changes.iter().filter(|change| change.start < range.end && range.start < change.end);
                 let count = touching().count();
                 if count == 0 || content.len() as u64 <= start {
                     continue;
@@ -186,8 +186,8 @@ impl Content {
                     let stale = start.max(stable_len) as usize..range.end.min(stale_end) as usize;
                     content.get_mut(stale).unwrap_or_default().fill(0);
                 }
-                for piece in touching().take(survive) {
-                    piece.apply(&mut content, range.clone());
+                for change in touching().take(survive) {
+                    change.apply(&mut content, range.clone());
                 }
             }
         }
@@ -196,7 +196,7 @@ impl Content {
     }
 }
 
-impl Piece {
+impl PageChange {
     /// Applies the part of this change that lies within both `range` and `content`.
     fn apply(&self, content: &mut [u8], range: Range<u64>) {
         let start = self.start.max(range.start);

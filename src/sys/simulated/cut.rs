@@ -56,8 +56,8 @@ impl Survival {
         Survival::OldNames,
     ];
 
-    pub(super) fn chance(self, seed: u64) -> Chance {
-        let chance = |content, len, entries| Chance { content, len, entries, in_order: false, garbage: false };
+    pub(super) fn chance(self, seed: u64) -> SurvivalOdds {
+        let chance = |content, len, entries| SurvivalOdds { content, len, entries, in_order: false, garbage: false };
         match self {
             Survival::Nothing => chance(0, 0, 0),
             Survival::Everything => chance(8, 8, 8),
@@ -69,7 +69,7 @@ impl Survival {
                 let mut likely = || [1, 4, 7][random.below(3)];
                 let (content, len, entries) = (likely(), likely(), likely());
                 let (in_order, garbage) = (random.chance(4), random.chance(1));
-                Chance { content, len, entries, in_order, garbage }
+                SurvivalOdds { content, len, entries, in_order, garbage }
             }
         }
     }
@@ -77,7 +77,7 @@ impl Survival {
 
 /// The probabilities, in eighths, that unsynced content, lengths and directory entries survive.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Chance {
+pub(super) struct SurvivalOdds {
     pub(super) content: u64,
     pub(super) len: u64,
     pub(super) entries: u64,
@@ -136,13 +136,13 @@ impl Survived {
     }
 
     fn find(&self, path: &Path) -> Option<Inode> {
-        let mut at = super::state::ROOT;
+        let mut inode = super::state::ROOT;
         for component in path.components() {
             if let Component::Normal(name) = component {
-                at = self.dirs.get(&at)?.get(name.to_str()?)?.1;
+                inode = self.dirs.get(&inode)?.get(name.to_str()?)?.1;
             }
         }
-        Some(at)
+        Some(inode)
     }
 
     fn write_dir(&mut self, dir: Inode, to: &Path) -> io::Result<()> {

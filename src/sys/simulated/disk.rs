@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::change::{Change, EntryChange, Operation};
+use super::change::{DiskChange, EntryChange, Operation};
 use super::clock::SimulatedClock;
 use super::cut::{Cut, Survived};
 use super::fault::{Fault, OperationKind};
@@ -148,13 +148,13 @@ impl SimulatedDisk {
 
     /// Turns page cache eviction into a successful no-op, and serves direct reads from the cache.
     pub fn switch_off_drop_cache(&self) {
-        self.state.lock().keeps_cache = true;
+        self.state.lock().ignores_drop_cache = true;
     }
 
     /// Gives all files the same cache identity from now on, so that the engine cannot detect a reboot or distinguish a
     /// file from its copy.
     pub fn switch_off_cache_identity(&self) {
-        self.state.lock().tells_whereabouts = false;
+        self.state.lock().has_cache_identity = false;
     }
 
     /// Same as [`switch_off_cache_identity`](SimulatedDisk::switch_off_cache_identity).
@@ -180,7 +180,7 @@ impl SimulatedDisk {
 
     /// Simulates a process kill: all further operations fail without effect until [`restart`](SimulatedDisk::restart).
     pub fn kill(&self) {
-        self.state.lock().is_over = true;
+        self.state.lock().is_killed = true;
     }
 
     /// Simulates the start of a new process: operations succeed again, and no file counts as mapped.
@@ -190,13 +190,13 @@ impl SimulatedDisk {
 }
 
 impl Disk for SimulatedDisk {
-    fn whereabouts(&self, path: &Path) -> Option<String> {
+    fn cache_identity(&self, path: &Path) -> Option<String> {
         let mut state = self.state.lock();
-        if state.is_over {
+        if state.is_killed {
             return None;
         }
         let (_, inode) = state.look_up(path)?;
-        if !state.tells_whereabouts {
+        if !state.has_cache_identity {
             return Some("somewhere".to_owned());
         }
         Some(format!("disk {:016x} file {inode:016x}", state.id))
@@ -209,58 +209,58 @@ impl Disk for SimulatedDisk {
             return state.list_all(dir);
         }
         while let Some(dir) = missing.pop() {
-            state.meet(OperationKind::CreateDir).map_err(|failed| failed.error)?;
-            let place = state.place(dir)?;
+            state.check_faults(OperationKind::CreateDir).map_err(|failed| failed.error)?;
+            let entry_name = state.entry_name(dir)?;
             fs::create_dir(dir)?;
-            state.create(place, true, Operation::new("create directory", dir));
+            state.create(entry_name, true, Operation::new("create directory", dir));
         }
         Ok(())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
-        self.state.lock().meet(OperationKind::List).map_err(|failed| failed.error)?;
+        self.state.lock().check_faults(OperationKind::List).map_err(|failed| failed.error)?;
         RealDisk::default().list(dir)
     }
 
     fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.state.lock().meet(OperationKind::List).map_err(|failed| failed.error)?;
+        self.state.lock().check_faults(OperationKind::List).map_err(|failed| failed.error)?;
         RealDisk::default().names(dir)
     }
 
     fn entry(&self, path: &Path) -> io::Result<DiskEntry> {
-        self.state.lock().meet(OperationKind::List).map_err(|failed| failed.error)?;
+        self.state.lock().check_faults(OperationKind::List).map_err(|failed| failed.error)?;
         RealDisk::default().entry(path)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.state.lock();
         let kind = if mode == OpenMode::Create { OperationKind::Create } else { OperationKind::Open };
-        state.meet(kind).map_err(|failed| failed.error)?;
+        state.check_faults(kind).map_err(|failed| failed.error)?;
         let known = state.look_up(path).map(|(_, inode)| inode);
-        let place = state.place(path);
-        let real_mode = if mode == OpenMode::Device { OpenMode::Read } else { mode };
+        let entry_name = state.entry_name(path);
+        let real_mode = if mode == OpenMode::Direct { OpenMode::Read } else { mode };
         let file = RealDisk::default().open(path, real_mode)?;
         let inode = match known {
             Some(inode) => {
                 if mode == OpenMode::Create {
                     state.truncate(inode, 0);
-                    state.note(Change::SetLen { inode, len: 0 }, Operation::new("empty", path));
+                    state.record(DiskChange::SetLen { inode, len: 0 }, Operation::new("empty", path));
                 }
                 inode
             }
-            None => state.create(place?, false, Operation::new("create", path)),
+            None => state.create(entry_name?, false, Operation::new("create", path)),
         };
-        Ok(Arc::new(SimulatedFile::new(self, &mut state, inode, path, file, mode == OpenMode::Device)))
+        Ok(Arc::new(SimulatedFile::new(self, &mut state, inode, path, file, mode == OpenMode::Direct)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.meet(OperationKind::Rename).map_err(|failed| failed.error)?;
+        state.check_faults(OperationKind::Rename).map_err(|failed| failed.error)?;
         let (link, inode) = state.look_up(from).ok_or(io::ErrorKind::NotFound)?;
         state.look_up(to); // registers the file that the rename replaces
-        let (from_place, to_place) = (state.place(from)?, state.place(to)?);
+        let (from_name, to_name) = (state.entry_name(from)?, state.entry_name(to)?);
         RealDisk::default().rename(from, to)?;
-        let change = EntryChange { link, inode, from: Some(from_place), to: Some(to_place) };
+        let change = EntryChange { link, inode, from: Some(from_name), to: Some(to_name) };
         state.move_entry(change, Operation::new("rename", from).to(to));
         Ok(())
     }
@@ -275,32 +275,32 @@ impl Disk for SimulatedDisk {
 
     fn hard_link(&self, file: &Path, name: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.meet(OperationKind::HardLink).map_err(|failed| failed.error)?;
+        state.check_faults(OperationKind::HardLink).map_err(|failed| failed.error)?;
         let (_, inode) = state.look_up(file).ok_or(io::ErrorKind::NotFound)?;
-        let place = state.place(name)?;
+        let entry_name = state.entry_name(name)?;
         fs::hard_link(file, name)?;
-        state.link(inode, place, Operation::new("link", file).to(name));
+        state.link(inode, entry_name, Operation::new("link", file).to(name));
         Ok(())
     }
 
     fn sync_dir(&self, dir: &Path, point: SyncPoint) -> io::Result<()> {
         let mut state = self.state.lock();
-        let is_done = state.count(point);
-        state.meet(OperationKind::SyncDir).map_err(|failed| failed.error)?;
+        let is_enabled = state.count_sync(point);
+        state.check_faults(OperationKind::SyncDir).map_err(|failed| failed.error)?;
         let (_, inode) = state.look_up(dir).ok_or(io::ErrorKind::NotFound)?;
-        if is_done {
-            state.note(Change::SyncDir { dir: inode }, Operation::new("sync directory", dir).point(point));
+        if is_enabled {
+            state.record(DiskChange::SyncDir { dir: inode }, Operation::new("sync directory", dir).point(point));
         }
         Ok(())
     }
 }
 
 fn remove(state: &mut DiskState, path: &Path, remove: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    state.meet(OperationKind::Remove).map_err(|failed| failed.error)?;
+    state.check_faults(OperationKind::Remove).map_err(|failed| failed.error)?;
     let (link, inode) = state.look_up(path).ok_or(io::ErrorKind::NotFound)?;
-    let place = state.place(path)?;
+    let entry_name = state.entry_name(path)?;
     remove(path)?;
-    state.move_entry(EntryChange { link, inode, from: Some(place), to: None }, Operation::new("remove", path));
+    state.move_entry(EntryChange { link, inode, from: Some(entry_name), to: None }, Operation::new("remove", path));
     Ok(())
 }
 

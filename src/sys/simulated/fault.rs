@@ -37,7 +37,7 @@ pub enum OperationKind {
 }
 
 impl OperationKind {
-    fn changes(self) -> bool {
+    fn is_modifying(self) -> bool {
         !matches!(self, OperationKind::Open | OperationKind::List | OperationKind::Read | OperationKind::DropCache)
     }
 }
@@ -100,16 +100,16 @@ impl Fault {
 
 /// The failure that was injected into an operation.
 #[derive(Debug)]
-pub(super) struct Failed {
+pub(super) struct InjectedFailure {
     pub(super) error: io::Error,
     written: Option<usize>,
     /// Whether the calling process counts as killed, so that the operation had no effect at all.
-    pub(super) is_over: bool,
+    pub(super) is_killed: bool,
 }
 
-impl Failed {
-    pub(super) fn over() -> Self {
-        Failed { error: crate::sys::error_of(EIO), written: Some(0), is_over: true }
+impl InjectedFailure {
+    pub(super) fn killed() -> Self {
+        InjectedFailure { error: crate::sys::error_from_errno(EIO), written: Some(0), is_killed: true }
     }
 
     /// Returns how many of `len` bytes the failed write still wrote.
@@ -120,9 +120,9 @@ impl Failed {
 
 /// The faults that have not fired yet.
 #[derive(Debug, Default)]
-pub(super) struct Faults(Vec<Fault>);
+pub(super) struct PendingFaults(Vec<Fault>);
 
-impl Faults {
+impl PendingFaults {
     pub(super) fn add(&mut self, fault: Fault) {
         self.0.push(fault);
     }
@@ -136,21 +136,24 @@ impl Faults {
     }
 
     /// Counts an operation against the pending faults, and returns the failure if one of them fires.
-    pub(super) fn meet(&mut self, kind: OperationKind) -> Result<(), Failed> {
-        let mut met = None;
+    pub(super) fn check_operation(&mut self, kind: OperationKind) -> Result<(), InjectedFailure> {
+        let mut fired = None;
         self.0.retain_mut(|fault| {
-            if fault.kind.map_or(!kind.changes(), |of| of != kind) {
+            if fault.kind.map_or(!kind.is_modifying(), |of| of != kind) {
                 return true;
             }
             if fault.after > 0 {
                 fault.after -= 1;
                 return true;
             }
-            met = Some(*fault);
+            fired = Some(*fault);
             fault.for_ever
         });
-        let failed =
-            |fault: Fault| Failed { error: crate::sys::error_of(fault.errno), written: fault.written, is_over: false };
-        met.map_or(Ok(()), |fault| Err(failed(fault)))
+        let failed = |fault: Fault| InjectedFailure {
+            error: crate::sys::error_from_errno(fault.errno),
+            written: fault.written,
+            is_killed: false,
+        };
+        fired.map_or(Ok(()), |fault| Err(failed(fault)))
     }
 }

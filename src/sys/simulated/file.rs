@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::change::{Change, Inode, Operation};
+use super::change::{DiskChange, Inode, Operation};
 use super::clock::SimulatedClock;
 use super::disk::SimulatedDisk;
 use super::fault::OperationKind;
@@ -24,7 +24,7 @@ pub(super) struct SimulatedFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     /// Whether reads bypass the page cache.
-    of_device: bool,
+    is_direct: bool,
     /// The file's write-back error count as last reported through this descriptor.
     errors_seen: AtomicU64,
     writes: Arc<Gate>,
@@ -40,12 +40,12 @@ impl SimulatedFile {
         inode: Inode,
         path: &Path,
         file: Arc<dyn DiskFile>,
-        of_device: bool,
+        is_direct: bool,
     ) -> Self {
         let mut errors_seen = 0;
         if let Some(node) = state.node(inode) {
             node.handles += 1;
-            errors_seen = if node.is_told { node.errors } else { node.errors.saturating_sub(1) };
+            errors_seen = if node.is_error_reported { node.errors } else { node.errors.saturating_sub(1) };
         }
         SimulatedFile {
             state: Arc::clone(&disk.state),
@@ -53,15 +53,15 @@ impl SimulatedFile {
             inode,
             path: path.to_owned(),
             file,
-            of_device,
+            is_direct,
             errors_seen: AtomicU64::new(errors_seen),
             writes: Arc::clone(&disk.writes),
             syncs: Arc::clone(&disk.syncs),
         }
     }
 
-    fn meet(&self, kind: OperationKind) -> io::Result<()> {
-        self.state.lock().meet(kind).map_err(|failed| failed.error)
+    fn check_faults(&self, kind: OperationKind) -> io::Result<()> {
+        self.state.lock().check_faults(kind).map_err(|failed| failed.error)
     }
 
     fn write(&self, state: &mut DiskState, bytes: &[u8], pos: u64) -> io::Result<()> {
@@ -76,7 +76,7 @@ impl SimulatedFile {
             self.file.write_at(written, pos)?;
             self.touch(state);
             let operation = Operation::new("write", &self.path).at(pos, written.len() as u64);
-            state.note(Change::Write { inode: self.inode, pos, bytes: written.into() }, operation);
+            state.record(DiskChange::Write { inode: self.inode, pos, bytes: written.into() }, operation);
         }
         outcome
     }
@@ -91,14 +91,14 @@ impl SimulatedFile {
         self.file.set_len(len)?;
         self.touch(state);
         let operation = Operation::new(kind, &self.path).at(len, 0);
-        state.note(Change::SetLen { inode: self.inode, len }, operation);
+        state.record(DiskChange::SetLen { inode: self.inode, len }, operation);
         Ok(())
     }
 }
 
 impl DiskFile for SimulatedFile {
     fn len(&self) -> io::Result<u64> {
-        self.meet(OperationKind::Read)?;
+        self.check_faults(OperationKind::Read)?;
         self.file.len()
     }
 
@@ -114,9 +114,9 @@ impl DiskFile for SimulatedFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
-        self.meet(OperationKind::Read)?;
+        self.check_faults(OperationKind::Read)?;
         let mut state = self.state.lock();
-        if self.of_device && !state.keeps_cache {
+        if self.is_direct && !state.ignores_drop_cache {
             let written_back = state.device.file(self.inode).map(|content| content.written_back()).unwrap_or_default();
             let found = written_back.get(pos as usize..).unwrap_or_default();
             let count = found.len().min(buffer.len());
@@ -132,7 +132,7 @@ impl DiskFile for SimulatedFile {
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()> {
         self.writes.pass();
         let mut state = self.state.lock();
-        match state.meet(OperationKind::Write) {
+        match state.check_faults(OperationKind::Write) {
             Ok(()) => self.write(&mut state, bytes, pos),
             Err(failed) => {
                 let part = bytes.get(..failed.written(bytes.len())).unwrap_or_default();
@@ -145,27 +145,27 @@ impl DiskFile for SimulatedFile {
     fn sync(&self, point: SyncPoint) -> io::Result<()> {
         self.syncs.pass();
         let mut state = self.state.lock();
-        let is_done = state.count(point);
+        let is_enabled = state.count_sync(point);
         let inode = self.inode;
-        if let Err(failed) = state.meet(OperationKind::Sync) {
-            if failed.is_over {
+        if let Err(failed) = state.check_faults(OperationKind::Sync) {
+            if failed.is_killed {
                 return Err(failed.error);
             }
             state.fail_write_back(inode, &self.path);
             if let Some(node) = state.node(inode) {
-                node.is_told = true;
+                node.is_error_reported = true;
                 self.errors_seen.store(node.errors, Ordering::SeqCst);
             }
             return Err(failed.error);
         }
-        if !is_done {
+        if !is_enabled {
             return Ok(());
         }
-        state.note(Change::Sync { inode }, Operation::new("sync", &self.path).point(point));
+        state.record(DiskChange::Sync { inode }, Operation::new("sync", &self.path).point(point));
         match state.node(inode) {
             Some(node) if node.errors != self.errors_seen.swap(node.errors, Ordering::SeqCst) => {
-                node.is_told = true;
-                Err(crate::sys::error_of(EIO))
+                node.is_error_reported = true;
+                Err(crate::sys::error_from_errno(EIO))
             }
             _ => Ok(()),
         }
@@ -173,7 +173,7 @@ impl DiskFile for SimulatedFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.meet(OperationKind::SetLen).map_err(|failed| failed.error)?;
+        state.check_faults(OperationKind::SetLen).map_err(|failed| failed.error)?;
         self.change_len(&mut state, "set length", len)?;
         state.truncate(self.inode, len);
         Ok(())
@@ -184,12 +184,12 @@ impl DiskFile for SimulatedFile {
             return Ok(false);
         }
         let mut state = self.state.lock();
-        let failed = state.meet(OperationKind::Reserve).err();
-        if let Some(failed) = failed.as_ref().filter(|failed| failed.is_over) {
+        let failed = state.check_faults(OperationKind::Reserve).err();
+        if let Some(failed) = failed.as_ref().filter(|failed| failed.is_killed) {
             return Err(io::Error::from(failed.error.kind()));
         }
-        let wanted = if failed.is_some() { len / 2 } else { len };
-        let (granted, outcome) = state.allocate(self.inode, wanted);
+        let target_len = if failed.is_some() { len / 2 } else { len };
+        let (granted, outcome) = state.allocate(self.inode, target_len);
         if self.file.len()? < granted {
             self.change_len(&mut state, "reserve", granted)?;
         }
@@ -201,10 +201,10 @@ impl DiskFile for SimulatedFile {
 
     fn drop_cache(&self) -> io::Result<bool> {
         let mut state = self.state.lock();
-        state.meet(OperationKind::DropCache).map_err(|failed| failed.error)?;
+        state.check_faults(OperationKind::DropCache).map_err(|failed| failed.error)?;
         let is_pinned = state.cache_is_pinned && state.node(self.inode).is_some_and(|node| node.is_mapped);
-        if state.keeps_cache || is_pinned {
-            return Ok(state.keeps_cache); // when switched off, eviction still reports success
+        if state.ignores_drop_cache || is_pinned {
+            return Ok(state.ignores_drop_cache); // when switched off, eviction still reports success
         }
         let on_device = state.device.file(self.inode).map(|content| content.drop_cache()).unwrap_or_default();
         if on_device.is_empty() {
@@ -214,7 +214,7 @@ impl DiskFile for SimulatedFile {
             self.file.write_at(&bytes, pos)?;
         }
         let operation = Operation::new("drop cache", &self.path);
-        state.note(Change::DropCache { inode: self.inode }, operation);
+        state.record(DiskChange::DropCache { inode: self.inode }, operation);
         Ok(true)
     }
 

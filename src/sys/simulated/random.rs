@@ -5,9 +5,9 @@
 pub(super) struct Random(u64);
 
 impl Random {
-    /// Creates a generator for `seed`. Each value of `subject` selects an independent stream.
-    pub(super) fn new(seed: u64, subject: u64) -> Self {
-        let mut random = Random(seed ^ subject.wrapping_mul(0xd6e8_feb8_6659_fd93));
+    /// Creates a generator for `seed`. Each value of `stream` selects an independent stream.
+    pub(super) fn new(seed: u64, stream: u64) -> Self {
+        let mut random = Random(seed ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93));
         random.next();
         random
     }

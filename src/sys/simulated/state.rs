@@ -5,10 +5,10 @@ use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use super::change::{Change, EntryChange, Inode, Link, Operation, Place};
+use super::change::{DiskChange, EntryChange, EntryName, Inode, Link, Operation};
 use super::cut::{Cut, Survived};
 use super::device::Device;
-use super::fault::{Failed, Faults, OperationKind};
+use super::fault::{InjectedFailure, OperationKind, PendingFaults};
 use crate::sync::{Arc, AtomicU64, Ordering};
 use crate::sys::SyncPoint;
 use crate::types::Timestamp;
@@ -22,8 +22,8 @@ pub(super) struct DiskState {
     /// An id that is unique among the simulated disks of this process.
     pub(super) id: u64,
     /// The initial state for a replay: pre-existing files, recorded on first access, and the inodes of new files.
-    found: Vec<Change>,
-    changes: Vec<Change>,
+    initial: Vec<DiskChange>,
+    changes: Vec<DiskChange>,
     /// The public description of each entry of `changes`, at the same index.
     operations: Vec<Operation>,
     /// The device state after all of `changes`.
@@ -31,16 +31,16 @@ pub(super) struct DiskState {
     /// A cached replay for simulating cuts: the number of changes applied, and the resulting device state.
     replay: Option<(usize, Device)>,
     tree: HashMap<Inode, BTreeMap<String, (Link, Inode)>>,
-    nodes: Vec<Node>,
+    nodes: Vec<InodeState>,
     links: usize,
-    pub(super) faults: Faults,
+    pub(super) faults: PendingFaults,
     pub(super) switched_off: BTreeSet<SyncPoint>,
     pub(super) counts: BTreeMap<SyncPoint, usize>,
-    pub(super) keeps_cache: bool,
-    pub(super) tells_whereabouts: bool,
+    pub(super) ignores_drop_cache: bool,
+    pub(super) has_cache_identity: bool,
     pub(super) cache_is_pinned: bool,
     /// Whether the process counts as killed, so that all its operations fail.
-    pub(super) is_over: bool,
+    pub(super) is_killed: bool,
     /// Limit on the total size of all files, in bytes.
     pub(super) capacity: Option<u64>,
     used: u64,
@@ -48,18 +48,18 @@ pub(super) struct DiskState {
 
 /// The in-memory state of a simulated file or directory.
 #[derive(Debug, Default)]
-pub(super) struct Node {
+pub(super) struct InodeState {
     is_dir: bool,
     /// Whether all entries of this directory have been registered.
     is_listed: bool,
-    names: usize,
+    link_count: usize,
     pub(super) handles: usize,
     /// Disk space allocated to the file, in bytes.
     allocated: u64,
     /// The write-back error count. A new error increments it only if the previous one was already reported.
     pub(super) errors: u64,
     /// Whether a sync has reported the latest write-back error.
-    pub(super) is_told: bool,
+    pub(super) is_error_reported: bool,
     pub(super) is_mapped: bool,
     pub(super) modified: Timestamp,
 }
@@ -71,7 +71,7 @@ impl DiskState {
         static DISKS: AtomicU64 = AtomicU64::new(0);
         let mut state = DiskState {
             id: DISKS.fetch_add(1, Ordering::Relaxed),
-            found: Vec::new(),
+            initial: Vec::new(),
             changes: Vec::new(),
             operations: Vec::new(),
             device: Device::default(),
@@ -79,17 +79,17 @@ impl DiskState {
             tree: HashMap::new(),
             nodes: Vec::new(),
             links: 0,
-            faults: Faults::default(),
+            faults: PendingFaults::default(),
             switched_off: BTreeSet::new(),
             counts: BTreeMap::new(),
-            keeps_cache: false,
-            tells_whereabouts: true,
+            ignores_drop_cache: false,
+            has_cache_identity: true,
             cache_is_pinned: false,
-            is_over: false,
+            is_killed: false,
             capacity: None,
             used: 0,
         };
-        state.add_found(None, None);
+        state.add_preexisting(None, None);
         state
     }
 
@@ -98,69 +98,69 @@ impl DiskState {
     }
 
     /// Returns the injected failure for this operation, if there is one.
-    pub(super) fn meet(&mut self, kind: OperationKind) -> Result<(), Failed> {
-        if self.is_over {
-            return Err(Failed::over());
+    pub(super) fn check_faults(&mut self, kind: OperationKind) -> Result<(), InjectedFailure> {
+        if self.is_killed {
+            return Err(InjectedFailure::killed());
         }
-        if self.faults.is_empty() { Ok(()) } else { self.faults.meet(kind) }
+        if self.faults.is_empty() { Ok(()) } else { self.faults.check_operation(kind) }
     }
 
     /// Counts a sync request. Returns false if syncs at `point` are switched off.
-    pub(super) fn count(&mut self, point: SyncPoint) -> bool {
+    pub(super) fn count_sync(&mut self, point: SyncPoint) -> bool {
         *self.counts.entry(point).or_default() += 1;
         !self.switched_off.contains(&point)
     }
 
     /// Appends a change to the log and applies it to the device.
-    pub(super) fn note(&mut self, change: Change, operation: Operation) {
+    pub(super) fn record(&mut self, change: DiskChange, operation: Operation) {
         self.device.apply(&change);
         self.changes.push(change);
         self.operations.push(operation);
     }
 
-    pub(super) fn node(&mut self, inode: Inode) -> Option<&mut Node> {
+    pub(super) fn node(&mut self, inode: Inode) -> Option<&mut InodeState> {
         self.nodes.get_mut(inode)
     }
 
     /// Resolves `path` to its link and inode, or returns `None` if it does not exist.
     pub(super) fn look_up(&mut self, path: &Path) -> Option<(Link, Inode)> {
         let root = path.ancestors().last().filter(|root| root.has_root()); // on Windows this includes the drive
-        let (mut at, mut walked) = ((0, ROOT), root.map_or_else(|| PathBuf::from("/"), Path::to_owned));
+        let (mut current, mut walked) = ((0, ROOT), root.map_or_else(|| PathBuf::from("/"), Path::to_owned));
         for name in names(path) {
             walked.push(&name);
-            let known = self.tree.get(&at.1).and_then(|dir| dir.get(&name)).copied();
-            at = match known {
+            let known = self.tree.get(&current.1).and_then(|dir| dir.get(&name)).copied();
+            current = match known {
                 Some(entry) => entry,
-                None => self.find_real(&walked, Place { dir: at.1, name })?,
+                None => self.register_from_real_disk(&walked, EntryName { dir: current.1, name })?,
             };
         }
-        Some(at)
+        Some(current)
     }
 
     /// Registers a file or directory that exists on the real disk but has not been accessed yet.
-    fn find_real(&mut self, path: &Path, place: Place) -> Option<(Link, Inode)> {
-        if !self.nodes.get(place.dir)?.is_dir {
+    fn register_from_real_disk(&mut self, path: &Path, entry_name: EntryName) -> Option<(Link, Inode)> {
+        if !self.nodes.get(entry_name.dir)?.is_dir {
             return None;
         }
         let is_dir = fs::metadata(path).ok()?.is_dir();
         let content = if is_dir { None } else { Some(Arc::from(fs::read(path).ok()?)) };
-        Some(self.add_found(Some(place), content))
+        Some(self.add_preexisting(Some(entry_name), content))
     }
 
-    fn add_found(&mut self, place: Option<Place>, content: Option<Arc<[u8]>>) -> (Link, Inode) {
+    fn add_preexisting(&mut self, entry_name: Option<EntryName>, content: Option<Arc<[u8]>>) -> (Link, Inode) {
         let (inode, link) = (self.nodes.len(), self.next_link());
         let allocated = content.as_ref().map_or(0, |content| content.len() as u64);
         self.used += allocated;
-        self.nodes.push(Node { is_dir: content.is_none(), names: 1, allocated, ..Node::default() });
+        self.nodes.push(InodeState { is_dir: content.is_none(), link_count: 1, allocated, ..InodeState::default() });
         if content.is_none() {
             self.tree.insert(inode, BTreeMap::new());
         }
-        if let Some(place) = &place {
-            self.tree.entry(place.dir).or_default().insert(place.name.clone(), (link, inode));
+        if let Some(entry_name) = &entry_name {
+            self.tree.entry(entry_name.dir).or_default().insert(entry_name.name.clone(), (link, inode));
         }
-        let found = Change::Found { link, inode, place, content };
-        self.device.apply(&found);
-        self.found.push(found);
+        let initial = DiskChange::Preexisting { link, inode, entry_name, content };
+        self.device.apply(&initial);
+        self.initial.push(initial);
         self.replay = None; // the cached replay lacks this file
         (link, inode)
     }
@@ -168,9 +168,9 @@ impl DiskState {
     /// Sets the stale `bytes` that follow the end of a pre-existing file.
     pub(super) fn add_tail(&mut self, path: &Path, bytes: &[u8]) {
         let Some((_, inode)) = self.look_up(path) else { return };
-        let tail = Change::Tail { inode, bytes: bytes.into() };
+        let tail = DiskChange::Tail { inode, bytes: bytes.into() };
         self.device.apply(&tail);
-        self.found.push(tail);
+        self.initial.push(tail);
         self.replay = None;
     }
 
@@ -192,64 +192,64 @@ impl DiskState {
     }
 
     /// Splits `path` into the inode of its parent directory and its file name.
-    pub(super) fn place(&mut self, path: &Path) -> io::Result<Place> {
+    pub(super) fn entry_name(&mut self, path: &Path) -> io::Result<EntryName> {
         let name = names(path).pop().ok_or(io::ErrorKind::InvalidInput)?;
         let dir = path.parent().and_then(|dir| self.look_up(dir)).ok_or(io::ErrorKind::NotFound)?.1;
-        Ok(Place { dir, name })
+        Ok(EntryName { dir, name })
     }
 
     /// Records the creation of a file or directory, and returns its inode.
-    pub(super) fn create(&mut self, place: Place, is_dir: bool, operation: Operation) -> Inode {
+    pub(super) fn create(&mut self, entry_name: EntryName, is_dir: bool, operation: Operation) -> Inode {
         let (inode, link) = (self.nodes.len(), self.next_link());
-        self.nodes.push(Node { is_dir, is_listed: true, ..Node::default() });
+        self.nodes.push(InodeState { is_dir, is_listed: true, ..InodeState::default() });
         if is_dir {
             self.tree.insert(inode, BTreeMap::new());
         }
         // Creating the inode is not a separate operation, because it is invisible until it has a name.
-        let new = Change::New { inode, is_dir };
+        let new = DiskChange::New { inode, is_dir };
         self.device.apply(&new);
-        self.found.push(new);
-        self.replay = self.replay.take().map(|(at, mut device)| {
-            device.apply(&Change::New { inode, is_dir });
-            (at, device)
+        self.initial.push(new);
+        self.replay = self.replay.take().map(|(applied, mut device)| {
+            device.apply(&DiskChange::New { inode, is_dir });
+            (applied, device)
         });
-        self.move_entry(EntryChange { link, inode, from: None, to: Some(place) }, operation);
+        self.move_entry(EntryChange { link, inode, from: None, to: Some(entry_name) }, operation);
         inode
     }
 
     /// Records a new hard link to a file.
-    pub(super) fn link(&mut self, inode: Inode, place: Place, operation: Operation) {
+    pub(super) fn link(&mut self, inode: Inode, entry_name: EntryName, operation: Operation) {
         let link = self.next_link();
-        self.move_entry(EntryChange { link, inode, from: None, to: Some(place) }, operation);
+        self.move_entry(EntryChange { link, inode, from: None, to: Some(entry_name) }, operation);
     }
 
     /// Records the creation, renaming or removal of a directory entry.
     pub(super) fn move_entry(&mut self, change: EntryChange, operation: Operation) {
-        let is_name_more = change.from.is_none();
+        let is_new_link = change.from.is_none();
         if let Some(from) = &change.from {
             self.tree.entry(from.dir).or_default().remove(&from.name);
         }
         let mut replaced = None;
         if let Some(to) = &change.to {
             replaced = self.tree.entry(to.dir).or_default().insert(to.name.clone(), (change.link, change.inode));
-            if is_name_more && let Some(node) = self.nodes.get_mut(change.inode) {
-                node.names += 1;
+            if is_new_link && let Some(node) = self.nodes.get_mut(change.inode) {
+                node.link_count += 1;
             }
         }
-        let gone = if change.to.is_none() { Some(change.inode) } else { None };
-        for inode in gone.into_iter().chain(replaced.map(|(_, inode)| inode)) {
+        let unlinked = if change.to.is_none() { Some(change.inode) } else { None };
+        for inode in unlinked.into_iter().chain(replaced.map(|(_, inode)| inode)) {
             if let Some(node) = self.nodes.get_mut(inode) {
-                node.names = node.names.saturating_sub(1);
+                node.link_count = node.link_count.saturating_sub(1);
             }
             self.free(inode);
         }
-        self.note(Change::Entry(change), operation);
+        self.record(DiskChange::Entry(change), operation);
     }
 
     /// Frees a file's space if it has no names and no open descriptors left.
     pub(super) fn free(&mut self, inode: Inode) {
         if let Some(node) = self.nodes.get_mut(inode)
-            && node.names == 0
+            && node.link_count == 0
             && node.handles == 0
         {
             self.used -= node.allocated;
@@ -266,7 +266,7 @@ impl DiskState {
         let granted = more.min(left);
         node.allocated += granted;
         self.used += granted;
-        let outcome = if granted < more { Err(crate::sys::error_of(ENOSPC)) } else { Ok(()) };
+        let outcome = if granted < more { Err(crate::sys::error_from_errno(ENOSPC)) } else { Ok(()) };
         (len - (more - granted), outcome)
     }
 
@@ -281,37 +281,38 @@ impl DiskState {
 
     /// Records a failed write-back of the file.
     pub(super) fn fail_write_back(&mut self, inode: Inode, path: &Path) {
-        self.note(Change::WriteBackFailed { inode }, Operation::new("write-back failed", path));
+        self.record(DiskChange::WriteBackFailed { inode }, Operation::new("write-back failed", path));
         if let Some(node) = self.nodes.get_mut(inode) {
-            if node.errors == 0 || node.is_told {
+            if node.errors == 0 || node.is_error_reported {
                 node.errors += 1;
             }
-            node.is_told = false;
+            node.is_error_reported = false;
         }
     }
 
     /// Resets the per-process state: operations succeed again, and no file counts as mapped.
     pub(super) fn restart(&mut self) {
-        self.is_over = false;
+        self.is_killed = false;
         for node in &mut self.nodes {
             node.is_mapped = false;
         }
     }
 
     pub(super) fn cut(&mut self, cut: &Cut) -> Survived {
-        let (mut at, mut device) = self.replay.take().filter(|(at, _)| *at <= cut.at).unwrap_or_else(|| {
-            let mut device = Device::default();
-            for change in &self.found {
-                device.apply(change);
-            }
-            (0, device)
-        });
-        for change in self.changes.iter().take(cut.at).skip(at) {
+        let (mut applied, mut device) =
+            self.replay.take().filter(|(applied, _)| *applied <= cut.at).unwrap_or_else(|| {
+                let mut device = Device::default();
+                for change in &self.initial {
+                    device.apply(change);
+                }
+                (0, device)
+            });
+        for change in self.changes.iter().take(cut.at).skip(applied) {
             device.apply(change);
         }
-        at = at.max(cut.at.min(self.changes.len()));
+        applied = applied.max(cut.at.min(self.changes.len()));
         let survived = device.cut(cut);
-        self.replay = Some((at, device));
+        self.replay = Some((applied, device));
         survived
     }
 }

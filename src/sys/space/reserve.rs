@@ -11,7 +11,7 @@ use crate::sys::disk::{Disk, DiskFile, OpenMode};
 pub(in crate::sys) const RESERVE_FILE: &str = "thalweg.reserve";
 
 /// Bytes released per step: several blocks, enough for a few commits and a checkpoint.
-const PIECE: u64 = 64 * 1024;
+const RELEASE_STEP: u64 = 64 * 1024;
 
 /// If the disk had less space than this for the reserve on open, the reserve grows to this size once space is
 /// available.
@@ -26,10 +26,10 @@ const REGROWN_MAX: u64 = 1 << 20;
 /// The space has two parts. The base is `store.reserve.bytes`. The workspace grows and shrinks with the largest queue.
 #[derive(Debug, Default)]
 pub(crate) struct Reserve {
-    held: Mutex<Held>,
+    held: Mutex<ReservedResources>,
     /// Whether part of the reserve was released. Written under the `held` lock; a stale value costs one more failed
     /// write.
-    is_missing: AtomicBool,
+    is_depleted: AtomicBool,
     /// Whether the disk was full, and the reserve has not been complete since. A stale value delays reclaiming by one write.
     is_disk_full: AtomicBool,
     /// The number of attempts to reacquire space. Incremented under the `held` lock after each attempt.
@@ -38,7 +38,7 @@ pub(crate) struct Reserve {
 
 /// The space and inodes that are currently reserved.
 #[derive(Debug, Default)]
-struct Held {
+struct ReservedResources {
     space: Option<ReserveFile>,
     inodes: Option<SpareFiles>,
     /// Number of operations that are making their last attempt. No space is reacquired while it is nonzero.
@@ -51,16 +51,16 @@ struct ReserveFile {
     /// The part of `store.reserve.bytes` that could be allocated.
     base: u64,
     /// The minimum that `base` should grow to.
-    base_wanted: u64,
+    base_target: u64,
     workspace: u64,
     /// Current length of the reserve file in bytes.
-    left: u64,
+    len: u64,
 }
 
 /// How much of the reserve an operation may use. Each variant leaves space for those listed before it, whose operations
 /// free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Share {
+enum ReserveAllowance {
     All,
     /// All but half of the base.
     Half,
@@ -81,10 +81,10 @@ impl Reserve {
             return Reserve::default();
         }
         let space = ReserveFile::open(&**disk, dir, bytes).ok().flatten();
-        let is_disk_full = AtomicBool::new(space.as_ref().is_some_and(|file| file.base < file.base_wanted));
+        let is_disk_full = AtomicBool::new(space.as_ref().is_some_and(|file| file.base < file.base_target));
         let mut inodes = SpareFiles::open(disk, dir);
-        inodes.take_back();
-        let held = Mutex::new(Held { space, inodes: Some(inodes), last_attempts: 0 });
+        inodes.reacquire();
+        let held = Mutex::new(ReservedResources { space, inodes: Some(inodes), last_attempts: 0 });
         Reserve { held, is_disk_full, ..Reserve::default() }
     }
 
@@ -93,14 +93,14 @@ impl Reserve {
     pub(crate) fn with<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
-        wants_room: impl Fn(&E) -> bool,
+        is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
-        self.with_share(Share::All, work, wants_room)
+        self.with_allowance(ReserveAllowance::All, work, is_out_of_space)
     }
 
     /// Like [`with`](Reserve::with), for work that returns an `io::Result`.
     pub(crate) fn with_io<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        self.with_share(Share::All, work, is_full)
+        self.with_allowance(ReserveAllowance::All, work, is_disk_full_error)
     }
 
     /// Like [`with`](Reserve::with), for work that might use up the reserve: half of the base is kept for other
@@ -108,23 +108,23 @@ impl Reserve {
     pub(crate) fn with_half<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
-        wants_room: impl Fn(&E) -> bool,
+        is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
-        self.with_share(Share::Half, work, wants_room)
+        self.with_allowance(ReserveAllowance::Half, work, is_out_of_space)
     }
 
     /// Like [`with_half`](Reserve::with_half), for work that returns an `io::Result`.
     pub(crate) fn with_half_io<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        self.with_share(Share::Half, work, is_full)
+        self.with_allowance(ReserveAllowance::Half, work, is_disk_full_error)
     }
 
     /// Runs `work`, which copies a job that is already on the disk, and lets it use most of the workspace.
     pub(crate) fn for_move<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
-        wants_room: impl Fn(&E) -> bool,
+        is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
-        self.with_share(Share::Move, work, wants_room)
+        self.with_allowance(ReserveAllowance::Move, work, is_out_of_space)
     }
 
     /// Runs `work`, which appends new jobs, and lets it use a small part of the workspace.
@@ -133,24 +133,24 @@ impl Reserve {
     pub(crate) fn for_push<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
-        wants_room: impl Fn(&E) -> bool,
+        is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
-        self.with_share(Share::Push, work, wants_room)
+        self.with_allowance(ReserveAllowance::Push, work, is_out_of_space)
     }
 
-    fn with_share<T, E>(
+    fn with_allowance<T, E>(
         &self,
-        share: Share,
+        allowance: ReserveAllowance,
         mut work: impl FnMut() -> Result<T, E>,
-        wants_room: impl Fn(&E) -> bool,
+        is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
         loop {
             let attempts = self.attempts.load(Ordering::Acquire);
             let outcome = work();
-            if !outcome.as_ref().is_err_and(&wants_room) {
+            if !outcome.as_ref().is_err_and(&is_out_of_space) {
                 return outcome;
             }
-            if self.release(share) {
+            if self.release(allowance) {
                 continue;
             }
             if self.attempts.load(Ordering::Acquire) == attempts {
@@ -163,19 +163,19 @@ impl Reserve {
         }
     }
 
-    /// Releases one step of the reserve. Returns false if `share` allows no more.
-    fn release(&self, share: Share) -> bool {
+    /// Releases one step of the reserve. Returns false if `allowance` allows no more.
+    fn release(&self, allowance: ReserveAllowance) -> bool {
         let mut held = self.held.lock();
-        let inodes = held.inodes.as_mut().filter(|_| share != Share::Push);
-        let gave_inode = inodes.is_some_and(|files| files.release(share != Share::All));
-        let gave_space = held.space.as_mut().is_some_and(|file| file.release(share));
-        self.mark_missing();
-        gave_inode || gave_space
+        let inodes = held.inodes.as_mut().filter(|_| allowance != ReserveAllowance::Push);
+        let released_inode = inodes.is_some_and(|files| files.release(allowance != ReserveAllowance::All));
+        let released_space = held.space.as_mut().is_some_and(|file| file.release(allowance));
+        self.mark_depleted();
+        released_inode || released_space
     }
 
     /// Records that a write has found the disk full.
-    pub(crate) fn mark_missing(&self) {
-        self.is_missing.store(true, Ordering::Relaxed);
+    pub(crate) fn mark_depleted(&self) {
+        self.is_depleted.store(true, Ordering::Relaxed);
         self.is_disk_full.store(true, Ordering::Relaxed);
     }
 
@@ -191,30 +191,30 @@ impl Reserve {
     ///
     /// The allocation error, which means that there is no space for ordinary writes either.
     #[inline]
-    pub(crate) fn make_whole(&self) -> io::Result<()> {
-        if self.is_missing.load(Ordering::Relaxed) { self.take_back() } else { Ok(()) }
+    pub(crate) fn restore_if_depleted(&self) -> io::Result<()> {
+        if self.is_depleted.load(Ordering::Relaxed) { self.reacquire() } else { Ok(()) }
     }
 
-    /// Like [`make_whole`](Reserve::make_whole), but always tries to reacquire the inodes too. Only callers that create
+    /// Like [`restore_if_depleted`](Reserve::restore_if_depleted), but always tries to reacquire the inodes too. Only callers that create
     /// files need that; existing files can be written without free inodes.
     #[cold]
-    pub(crate) fn take_back(&self) -> io::Result<()> {
-        self.take_back_in(&mut self.held.lock())
+    pub(crate) fn reacquire(&self) -> io::Result<()> {
+        self.reacquire_locked(&mut self.held.lock())
     }
 
-    fn take_back_in(&self, held: &mut Held) -> io::Result<()> {
+    fn reacquire_locked(&self, held: &mut ReservedResources) -> io::Result<()> {
         if let Some(inodes) = &mut held.inodes {
-            inodes.take_back();
+            inodes.reacquire();
         }
         if let Some(file) = held.space.as_mut().filter(|file| !file.is_complete()) {
             if 0 < held.last_attempts {
-                return if file.left < file.whole() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) };
+                return if file.len < file.target_len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) };
             }
-            let taken = file.take_back();
+            let taken = file.reacquire();
             self.attempts.fetch_add(1, Ordering::AcqRel);
             taken?;
         }
-        self.is_missing.store(false, Ordering::Relaxed);
+        self.is_depleted.store(false, Ordering::Relaxed);
         self.is_disk_full.store(held.space.as_ref().is_some_and(|file| !file.is_complete()), Ordering::Relaxed);
         Ok(())
     }
@@ -222,11 +222,12 @@ impl Reserve {
     /// Reacquires as much space as is available, so that another program cannot take the space that was just freed.
     pub(crate) fn refill(&self) {
         let mut held = self.held.lock();
-        if self.take_back_in(&mut held).is_err()
+        if self.reacquire_locked(&mut held).is_err()
             && held.last_attempts == 0
             && let Some(file) = &mut held.space
         {
-            while file.left < file.whole() && file.grow_to(file.whole().min(file.left + PIECE)).is_ok() {}
+            while file.len < file.target_len() && file.grow_to(file.target_len().min(file.len + RELEASE_STEP)).is_ok() {
+            }
             self.attempts.fetch_add(1, Ordering::AcqRel);
         }
     }
@@ -235,9 +236,9 @@ impl Reserve {
     pub(crate) fn grow_workspace(&self, bytes: u64) {
         let mut held = self.held.lock();
         let Some(file) = held.space.as_mut().filter(|file| file.workspace < bytes) else { return };
-        (file.base, file.workspace) = (file.base.max(file.base_wanted), bytes);
-        if self.take_back_in(&mut held).is_err() {
-            self.mark_missing();
+        (file.base, file.workspace) = (file.base.max(file.base_target), bytes);
+        if self.reacquire_locked(&mut held).is_err() {
+            self.mark_depleted();
         }
     }
 
@@ -245,9 +246,9 @@ impl Reserve {
     pub(crate) fn shrink_workspace(&self, bytes: u64) {
         let mut held = self.held.lock();
         let Some(file) = held.space.as_mut().filter(|file| bytes < file.workspace) else { return };
-        let left = file.left.min(file.base + bytes);
-        if left == file.left || file.file.set_len(left).is_ok() {
-            (file.workspace, file.left) = (bytes, left);
+        let left = file.len.min(file.base + bytes);
+        if left == file.len || file.file.set_len(left).is_ok() {
+            (file.workspace, file.len) = (bytes, left);
         }
     }
 }
@@ -271,49 +272,49 @@ impl ReserveFile {
             }
             disk.open(&path, OpenMode::Create)
         })?;
-        let left = file.len()?;
-        let (base, base_wanted) = (left.min(bytes), bytes.min(REGROWN_MAX));
-        let mut reserve = ReserveFile { file, base, base_wanted, workspace: left - base, left };
-        let mut wanted = bytes;
-        while reserve.base < wanted {
-            match reserve.grow_to(wanted) {
-                Ok(true) => reserve.base = wanted,
+        let len = file.len()?;
+        let (base, base_target) = (len.min(bytes), bytes.min(REGROWN_MAX));
+        let mut reserve = ReserveFile { file, base, base_target, workspace: len - base, len };
+        let mut target = bytes;
+        while reserve.base < target {
+            match reserve.grow_to(target) {
+                Ok(true) => reserve.base = target,
                 Ok(false) => return Ok(None),
-                Err(_) => wanted /= 2,
+                Err(_) => target /= 2,
             }
         }
         Ok(Some(reserve))
     }
 
-    fn whole(&self) -> u64 {
+    fn target_len(&self) -> u64 {
         self.base + self.workspace
     }
 
     fn is_complete(&self) -> bool {
-        self.whole() <= self.left && self.base_wanted <= self.base
+        self.target_len() <= self.len && self.base_target <= self.base
     }
 
-    fn release(&mut self, share: Share) -> bool {
-        let kept = match share {
-            Share::All => 0,
-            Share::Half => self.base / 2,
-            Share::Move => self.base / 2 + self.workspace / 4,
-            Share::Push => self.whole() - self.workspace / 4,
+    fn release(&mut self, allowance: ReserveAllowance) -> bool {
+        let kept = match allowance {
+            ReserveAllowance::All => 0,
+            ReserveAllowance::Half => self.base / 2,
+            ReserveAllowance::Move => self.base / 2 + self.workspace / 4,
+            ReserveAllowance::Push => self.target_len() - self.workspace / 4,
         };
-        let left = self.left.saturating_sub(PIECE);
-        if self.left <= kept || self.file.set_len(left).is_err() {
+        let len = self.len.saturating_sub(RELEASE_STEP);
+        if self.len <= kept || self.file.set_len(len).is_err() {
             return false;
         }
-        self.left = left;
+        self.len = len;
         true
     }
 
-    fn take_back(&mut self) -> io::Result<()> {
-        if self.left < self.whole() {
-            self.grow_to(self.whole())?;
+    fn reacquire(&mut self) -> io::Result<()> {
+        if self.len < self.target_len() {
+            self.grow_to(self.target_len())?;
         }
-        if self.base < self.base_wanted && self.grow_to(self.base_wanted + self.workspace).is_ok() {
-            self.base = self.base_wanted;
+        if self.base < self.base_target && self.grow_to(self.base_target + self.workspace).is_ok() {
+            self.base = self.base_target;
         }
         Ok(())
     }
@@ -321,15 +322,15 @@ impl ReserveFile {
     /// Returns false if the file system cannot reserve space.
     fn grow_to(&mut self, len: u64) -> io::Result<bool> {
         let is_supported = self.file.reserve(len).inspect_err(|_| {
-            let _ = self.file.set_len(self.left); // undo a partial allocation
+            let _ = self.file.set_len(self.len); // undo a partial allocation
         })?;
-        self.left = len;
+        self.len = len;
         Ok(is_supported)
     }
 }
 
 /// Returns whether `error` means that the disk is out of space or inodes, or that a quota is exceeded.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_disk_full_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
@@ -338,19 +339,19 @@ mod tests {
     use super::*;
     use crate::sys::{Faults, FaultyDisk};
 
-    const WHOLE: u64 = 4 * PIECE;
+    const RESERVE_LEN: u64 = 4 * RELEASE_STEP;
 
-    struct Place {
+    struct ReserveFixture {
         dir: tempfile::TempDir,
         disk: Arc<dyn Disk>,
         faults: Arc<Faults>,
     }
 
-    impl Place {
+    impl ReserveFixture {
         fn new() -> Self {
             let disk = FaultyDisk::default();
             let faults = disk.faults();
-            Place { dir: tempfile::tempdir().unwrap(), disk: Arc::new(disk), faults }
+            ReserveFixture { dir: tempfile::tempdir().unwrap(), disk: Arc::new(disk), faults }
         }
 
         fn open(&self, bytes: u64) -> Reserve {
@@ -362,103 +363,103 @@ mod tests {
         }
 
         fn files(&self) -> usize {
-            self.disk.names(self.dir.path()).unwrap().iter().filter(|name| crate::sys::is_reserve(name)).count()
+            self.disk.names(self.dir.path()).unwrap().iter().filter(|name| crate::sys::is_reserve_file(name)).count()
         }
     }
 
     /// Returns an operation that fails `failures` times with `StorageFull` and then succeeds.
     fn failing(mut failures: usize) -> impl FnMut() -> io::Result<u8> {
         move || {
-            let is_over = failures == 0;
+            let succeeds = failures == 0;
             failures = failures.saturating_sub(1);
-            if is_over { Ok(7) } else { Err(io::ErrorKind::StorageFull.into()) }
+            if succeeds { Ok(7) } else { Err(io::ErrorKind::StorageFull.into()) }
         }
     }
 
     #[test]
     fn reserve_is_released_in_steps_and_reacquired() {
-        let place = Place::new();
-        let reserve = place.open(WHOLE);
-        if place.len() == 0 {
+        let fixture = ReserveFixture::new();
+        let reserve = fixture.open(RESERVE_LEN);
+        if fixture.len() == 0 {
             return; // the file system does not support preallocation
         }
-        let files = place.files();
+        let files = fixture.files();
         assert_eq!(reserve.with_io(failing(2)).unwrap(), 7);
-        assert_eq!((place.len(), place.files()), (WHOLE - 2 * PIECE, files - 2));
-        reserve.make_whole().unwrap();
-        assert_eq!((place.len(), place.files()), (WHOLE, files));
+        assert_eq!((fixture.len(), fixture.files()), (RESERVE_LEN - 2 * RELEASE_STEP, files - 2));
+        reserve.restore_if_depleted().unwrap();
+        assert_eq!((fixture.len(), fixture.files()), (RESERVE_LEN, files));
     }
 
     #[test]
     fn reserve_is_finite_and_released_only_for_disk_full_errors() {
-        let place = Place::new();
-        let reserve = place.open(WHOLE);
-        if place.len() == 0 {
+        let fixture = ReserveFixture::new();
+        let reserve = fixture.open(RESERVE_LEN);
+        if fixture.len() == 0 {
             return;
         }
         let full = reserve.with_io(|| -> io::Result<()> { Err(io::ErrorKind::QuotaExceeded.into()) }).unwrap_err();
-        assert_eq!((full.kind(), place.len(), place.files()), (io::ErrorKind::QuotaExceeded, 0, 1));
-        reserve.make_whole().unwrap();
+        assert_eq!((full.kind(), fixture.len(), fixture.files()), (io::ErrorKind::QuotaExceeded, 0, 1));
+        reserve.restore_if_depleted().unwrap();
         reserve.with_io(|| -> io::Result<()> { Err(io::ErrorKind::Other.into()) }).unwrap_err();
-        assert_eq!(place.len(), WHOLE);
+        assert_eq!(fixture.len(), RESERVE_LEN);
     }
 
     #[test]
     fn with_half_keeps_half_of_the_reserve() {
-        let place = Place::new();
-        let reserve = place.open(WHOLE);
+        let fixture = ReserveFixture::new();
+        let reserve = fixture.open(RESERVE_LEN);
         if cfg!(any(not(target_os = "linux"), thalweg_portable)) {
             return; // these platforms reserve no space
         }
-        let files = place.files() - 1;
+        let files = fixture.files() - 1;
         reserve.with_half_io(failing(usize::MAX)).unwrap_err();
-        assert_eq!((place.len() / PIECE, place.files() - 1), (WHOLE / PIECE / 2, files / 2));
+        assert_eq!((fixture.len() / RELEASE_STEP, fixture.files() - 1), (RESERVE_LEN / RELEASE_STEP / 2, files / 2));
         assert_eq!(reserve.with_io(failing(2)).unwrap(), 7, "the other half should still be available");
     }
 
     #[test]
     fn reacquiring_the_reserve_fails_while_the_disk_is_full() {
-        let place = Place::new();
-        let reserve = place.open(WHOLE);
-        if place.len() == 0 || !reserve.release(Share::All) {
+        let fixture = ReserveFixture::new();
+        let reserve = fixture.open(RESERVE_LEN);
+        if fixture.len() == 0 || !reserve.release(ReserveAllowance::All) {
             return;
         }
         for kind in [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded] {
-            *place.faults.next_reserve.lock() = Some(kind);
-            assert_eq!(reserve.make_whole().unwrap_err().kind(), kind);
-            assert_eq!(place.len(), WHOLE - PIECE);
+            *fixture.faults.next_reserve.lock() = Some(kind);
+            assert_eq!(reserve.restore_if_depleted().unwrap_err().kind(), kind);
+            assert_eq!(fixture.len(), RESERVE_LEN - RELEASE_STEP);
         }
-        reserve.make_whole().unwrap();
+        reserve.restore_if_depleted().unwrap();
         // If the disk had less space on open, the smaller reserve counts as complete.
-        *place.faults.next_reserve.lock() = Some(io::ErrorKind::StorageFull);
-        let reserve = place.open(2 * WHOLE);
-        reserve.make_whole().unwrap();
-        assert!(reserve.release(Share::All));
+        *fixture.faults.next_reserve.lock() = Some(io::ErrorKind::StorageFull);
+        let reserve = fixture.open(2 * RESERVE_LEN);
+        reserve.restore_if_depleted().unwrap();
+        assert!(reserve.release(ReserveAllowance::All));
     }
 
     #[test]
     fn lack_of_inodes_does_not_block_writes_to_existing_files() {
-        let place = Place::new();
-        let reserve = place.open(WHOLE);
-        let files = place.files();
-        *place.faults.inodes_left.lock() = Some(0);
-        let make = |name| place.disk.open(&place.dir.path().join(name), OpenMode::Create).map(drop);
+        let fixture = ReserveFixture::new();
+        let reserve = fixture.open(RESERVE_LEN);
+        let files = fixture.files();
+        *fixture.faults.inodes_left.lock() = Some(0);
+        let make = |name| fixture.disk.open(&fixture.dir.path().join(name), OpenMode::Create).map(drop);
         make("refused").unwrap_err();
         reserve.with_io(|| make("made")).unwrap();
-        reserve.make_whole().unwrap();
-        assert_eq!(place.files(), files - 1);
-        *place.faults.inodes_left.lock() = Some(5);
-        reserve.take_back().unwrap();
-        assert_eq!((place.files(), *place.faults.inodes_left.lock()), (files, Some(4)));
+        reserve.restore_if_depleted().unwrap();
+        assert_eq!(fixture.files(), files - 1);
+        *fixture.faults.inodes_left.lock() = Some(5);
+        reserve.reacquire().unwrap();
+        assert_eq!((fixture.files(), *fixture.faults.inodes_left.lock()), (files, Some(4)));
     }
 
     #[test]
     fn reserve_of_zero_bytes_removes_the_reserve_files() {
-        let place = Place::new();
-        drop(place.open(WHOLE));
-        let reserve = place.open(0);
-        reserve.make_whole().unwrap();
-        assert!(!reserve.release(Share::All));
-        assert_eq!(place.files(), 0);
+        let fixture = ReserveFixture::new();
+        drop(fixture.open(RESERVE_LEN));
+        let reserve = fixture.open(0);
+        reserve.restore_if_depleted().unwrap();
+        assert!(!reserve.release(ReserveAllowance::All));
+        assert_eq!(fixture.files(), 0);
     }
 }

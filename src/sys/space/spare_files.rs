@@ -8,7 +8,7 @@ use crate::sys::disk::{Disk, OpenMode};
 
 /// Number of spare files. Deleting a topic or records needs one inode at a time, or two if a segment is rolled. Several
 /// deletions can run concurrently, and a less urgent index file may take a freed inode first.
-const COUNT: usize = 6;
+const SPARE_FILE_COUNT: usize = 6;
 
 /// Empty files in the data directory. Deleting one frees its inode for another file.
 #[derive(Debug)]
@@ -22,19 +22,19 @@ pub(in crate::sys) struct SpareFiles {
 impl SpareFiles {
     /// Counts the spare files that already exist in `dir`.
     pub(in crate::sys) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Self {
-        let is_there = |number: &usize| disk.entry(&dir.join(name(*number))).is_ok();
-        let left = (0..COUNT).take_while(is_there).count();
+        let exists = |number: &usize| disk.entry(&dir.join(name(*number))).is_ok();
+        let left = (0..SPARE_FILE_COUNT).take_while(exists).count();
         SpareFiles { disk: Arc::clone(disk), dir: dir.into(), left }
     }
 
     /// Removes the spare files that an earlier broker created.
     pub(in crate::sys) fn remove(disk: &dyn Disk, dir: &Path) {
-        let _ = (0..COUNT).try_for_each(|number| disk.remove_file(&dir.join(name(number)))); // usually absent
+        let _ = (0..SPARE_FILE_COUNT).try_for_each(|number| disk.remove_file(&dir.join(name(number)))); // usually absent
     }
 
     /// Deletes one spare file. Returns false if none is left, or if `keeps_half` is set and only half are left.
     pub(in crate::sys) fn release(&mut self, keeps_half: bool) -> bool {
-        let kept = if keeps_half { COUNT / 2 } else { 0 };
+        let kept = if keeps_half { SPARE_FILE_COUNT / 2 } else { 0 };
         while kept < self.left {
             self.left -= 1;
             if self.disk.remove_file(&self.dir.join(name(self.left))).is_ok() {
@@ -45,16 +45,17 @@ impl SpareFiles {
     }
 
     /// Recreates the missing spare files, as far as inodes are available.
-    pub(in crate::sys) fn take_back(&mut self) {
-        while self.left < COUNT && self.disk.open(&self.dir.join(name(self.left)), OpenMode::Create).is_ok() {
+    pub(in crate::sys) fn reacquire(&mut self) {
+        while self.left < SPARE_FILE_COUNT && self.disk.open(&self.dir.join(name(self.left)), OpenMode::Create).is_ok()
+        {
             self.left += 1;
         }
     }
 }
 
 /// Returns whether `name` is the reserve file or a spare file, whose content is irrelevant.
-pub(crate) fn is_reserve(name: &str) -> bool {
-    name == RESERVE_FILE || (0..COUNT).any(|number| name == self::name(number))
+pub(crate) fn is_reserve_file(name: &str) -> bool {
+    name == RESERVE_FILE || (0..SPARE_FILE_COUNT).any(|number| name == self::name(number))
 }
 
 fn name(number: usize) -> String {

@@ -99,26 +99,26 @@ fn queue(ring: &mut IoUring, files: &[&File]) -> usize {
 /// Submits the queued entries and waits for their completions. Returns false if the kernel did not consume all of them,
 /// in which case `ring` must not be reused. No sync is still running on return.
 fn reap(ring: &mut IoUring, queued: usize, results: &mut [Option<io::Result<()>>]) -> bool {
-    let (mut completed, mut is_refused) = (0, false);
+    let (mut completed, mut submit_failed) = (0, false);
     loop {
         for completion in ring.completion() {
             completed += 1;
             if let Some(result) = results.get_mut(completion.user_data() as usize) {
-                *result = outcome(completion.result());
+                *result = completion_result(completion.result());
             }
         }
-        let not_taken = ring.submission().len();
-        if completed + not_taken == queued && (not_taken == 0 || is_refused) {
-            return not_taken == 0;
+        let unsubmitted = ring.submission().len();
+        if completed + unsubmitted == queued && (unsubmitted == 0 || submit_failed) {
+            return unsubmitted == 0;
         }
-        if is_refused {
+        if submit_failed {
             thread::yield_now(); // the kernel posts completions without a further system call
             continue;
         }
         match ring.submit_and_wait(queued - completed) {
             Ok(_) => {} // if only some were submitted, the next iteration submits the rest
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(_) => is_refused = true,
+            Err(_) => submit_failed = true,
         }
     }
 }
@@ -128,7 +128,7 @@ fn reap(ring: &mut IoUring, queued: usize, results: &mut [Option<io::Result<()>>
 ///
 /// Every other error is final, because it may be the only report of lost pages and a second sync would succeed. That
 /// includes harmless-looking codes such as `EAGAIN` and `EOPNOTSUPP`, which the kernel passes through from the device.
-fn outcome(code: i32) -> Option<io::Result<()>> {
+fn completion_result(code: i32) -> Option<io::Result<()>> {
     const INTERRUPTED: i32 = -Errno::INTR.raw_os_error();
     const CANCELLED: i32 = -Errno::CANCELED.raw_os_error();
     match code {
@@ -144,13 +144,13 @@ mod tests {
 
     #[test]
     fn only_interrupted_or_cancelled_syncs_may_be_retried() {
-        assert!(matches!(outcome(0), Some(Ok(()))));
+        assert!(matches!(completion_result(0), Some(Ok(()))));
         for did_not_run in [Errno::INTR, Errno::CANCELED] {
-            assert!(outcome(-did_not_run.raw_os_error()).is_none());
+            assert!(completion_result(-did_not_run.raw_os_error()).is_none());
         }
         for failed in [Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::INVAL, Errno::OPNOTSUPP, Errno::AGAIN, Errno::BADF]
         {
-            let error = outcome(-failed.raw_os_error()).and_then(Result::err);
+            let error = completion_result(-failed.raw_os_error()).and_then(Result::err);
             assert_eq!(error.and_then(|error| error.raw_os_error()), Some(failed.raw_os_error()));
         }
     }

@@ -90,8 +90,8 @@ impl SyncMany {
     }
 
     fn ring(&self) -> Option<&io::Result<Mutex<Ring>>> {
-        let is_wanted = self.preferred == SyncMethod::IoUring;
-        is_wanted.then(|| self.ring.get_or_init(|| Ring::open().map(Mutex::new)))
+        let is_preferred = self.preferred == SyncMethod::IoUring;
+        is_preferred.then(|| self.ring.get_or_init(|| Ring::open().map(Mutex::new)))
     }
 }
 
@@ -150,14 +150,14 @@ mod tests {
             for count in [0, 1, 2, 5, 64, 65, 200] {
                 let mut files: Vec<_> = good.iter().take(count).collect();
                 // Put failing files at both ends, in the middle, and at a batch boundary.
-                for (at, file) in
+                for (index, file) in
                     [(0, &bad[0]), (count / 2, &read_only), (count, &bad[1]), (63, &bad[2]), (64, &bad[0])]
                 {
-                    files.insert(at.min(files.len()), file);
+                    files.insert(index.min(files.len()), file);
                 }
-                let alone: Vec<_> = files.iter().map(|file| file.sync_data()).collect();
-                assert!(codes(&alone).iter().flatten().count() == 4);
-                assert_eq!(codes(&sync_many.sync(&files)), codes(&alone), "{} with {count}", sync_many.method());
+                let individual: Vec<_> = files.iter().map(|file| file.sync_data()).collect();
+                assert!(codes(&individual).iter().flatten().count() == 4);
+                assert_eq!(codes(&sync_many.sync(&files)), codes(&individual), "{} with {count}", sync_many.method());
                 let only_good: Vec<_> = good.iter().take(count).collect();
                 assert_eq!(
                     codes(&sync_many.sync(&only_good)),
@@ -176,11 +176,11 @@ mod tests {
                     let sync_many = &sync_many;
                     scope.spawn(move || {
                         let (good, bad) = (dirty_files(9 + 30 * caller), bad_files());
-                        for at in 0..9 {
+                        for index in 0..9 {
                             let mut files: Vec<_> = good.iter().collect();
-                            files.insert(at, &bad[at % bad.len()]);
-                            let alone: Vec<_> = files.iter().map(|file| file.sync_data()).collect();
-                            assert_eq!(codes(&sync_many.sync(&files)), codes(&alone), "caller {caller}");
+                            files.insert(index, &bad[index % bad.len()]);
+                            let individual: Vec<_> = files.iter().map(|file| file.sync_data()).collect();
+                            assert_eq!(codes(&sync_many.sync(&files)), codes(&individual), "caller {caller}");
                         }
                     });
                 }
@@ -195,8 +195,8 @@ mod tests {
         let _taken = ring.lock();
         let (good, bad) = (dirty_files(3), bad_files());
         let files: Vec<_> = good.iter().chain(&bad).collect();
-        let alone: Vec<_> = files.iter().map(|file| file.sync_data()).collect();
-        assert_eq!(codes(&sync_many.sync(&files)), codes(&alone));
+        let individual: Vec<_> = files.iter().map(|file| file.sync_data()).collect();
+        assert_eq!(codes(&sync_many.sync(&files)), codes(&individual));
     }
 
     #[test]

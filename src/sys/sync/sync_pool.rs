@@ -14,22 +14,22 @@ use crate::sync::{Arc, Condvar, Mutex};
 /// even if no thread can be started or all are busy.
 #[derive(Debug, Default)]
 pub(in crate::sys) struct SyncPool {
-    orders: Arc<Orders>,
+    queue: Arc<SyncQueue>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 /// The work queue of the pool's threads.
 #[derive(Debug, Default)]
-struct Orders {
-    state: Mutex<OrdersState>,
+struct SyncQueue {
+    state: Mutex<SyncQueueState>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct OrdersState {
+struct SyncQueueState {
     /// One entry per thread that should help with a batch. The entries are removed once all files of the batch are
     /// claimed.
-    batches: VecDeque<Arc<Batch>>,
+    batches: VecDeque<Arc<SyncBatch>>,
     is_closed: bool,
 }
 
@@ -50,21 +50,21 @@ impl SyncPool {
         // itself.
         let copies = files.iter().map(|file| file.try_clone()).collect::<io::Result<Vec<_>>>();
         let Ok(copies) = copies else { return files.iter().map(|file| sync(file)).collect() };
-        let batch = Arc::new(Batch::new(copies, sync));
-        self.order(&batch, files.len() - 1);
+        let batch = Arc::new(SyncBatch::new(copies, sync));
+        self.request_help(&batch, files.len() - 1);
         batch.work();
-        self.orders.state.lock().batches.retain(|other| !Arc::ptr_eq(other, &batch));
+        self.queue.state.lock().batches.retain(|other| !Arc::ptr_eq(other, &batch));
         batch.wait()
     }
 
     /// Asks up to `helpers` threads to work on `batch`.
-    fn order(&self, batch: &Arc<Batch>, helpers: usize) {
+    fn request_help(&self, batch: &Arc<SyncBatch>, helpers: usize) {
         let helpers = self.start(helpers.min(Self::THREADS)).min(helpers);
-        let mut state = self.orders.state.lock();
+        let mut state = self.queue.state.lock();
         state.batches.extend((0..helpers).map(|_| Arc::clone(batch)));
         drop(state);
         for _ in 0..helpers {
-            self.orders.changed.notify_one();
+            self.queue.changed.notify_one();
         }
     }
 
@@ -72,8 +72,8 @@ impl SyncPool {
     fn start(&self, wanted: usize) -> usize {
         let mut threads = self.threads.lock();
         while threads.len() < wanted {
-            let orders = Arc::clone(&self.orders);
-            match thread::Builder::new().name("thalweg-sync".to_owned()).spawn(move || orders.serve()) {
+            let queue = Arc::clone(&self.queue);
+            match thread::Builder::new().name("thalweg-sync".to_owned()).spawn(move || queue.serve()) {
                 Ok(thread) => threads.push(thread),
                 Err(_) => break,
             }
@@ -84,15 +84,15 @@ impl SyncPool {
 
 impl Drop for SyncPool {
     fn drop(&mut self) {
-        self.orders.state.lock().is_closed = true;
-        self.orders.changed.notify_all();
+        self.queue.state.lock().is_closed = true;
+        self.queue.changed.notify_all();
         for thread in self.threads.get_mut().drain(..) {
-            let _ = thread.join(); // `Batch::work` catches panics
+            let _ = thread.join(); // `SyncBatch::work` catches panics
         }
     }
 }
 
-impl Orders {
+impl SyncQueue {
     /// Runs the main loop of a pool thread.
     fn serve(&self) {
         let mut state = self.state.lock();
@@ -112,26 +112,26 @@ impl Orders {
 
 /// A set of files that the caller and any idle pool threads sync together.
 #[derive(Debug)]
-struct Batch {
+struct SyncBatch {
     /// The files that no thread has claimed yet. The thread that claims a file also closes it.
     files: Mutex<std::iter::Enumerate<vec::IntoIter<File>>>,
     sync: SyncFile,
-    results: Mutex<Results>,
+    results: Mutex<SyncResults>,
     finished: Condvar,
 }
 
 #[derive(Debug)]
-struct Results {
+struct SyncResults {
     by_file: Vec<io::Result<()>>,
     /// Number of files that have no result yet.
-    left: usize,
+    remaining: usize,
 }
 
-impl Batch {
+impl SyncBatch {
     fn new(files: Vec<File>, sync: SyncFile) -> Self {
         let by_file = files.iter().map(|_| Ok(())).collect();
-        let results = Mutex::new(Results { by_file, left: files.len() });
-        Batch { files: Mutex::new(files.into_iter().enumerate()), sync, results, finished: Condvar::new() }
+        let results = Mutex::new(SyncResults { by_file, remaining: files.len() });
+        SyncBatch { files: Mutex::new(files.into_iter().enumerate()), sync, results, finished: Condvar::new() }
     }
 
     /// Claims and syncs files until none is left.
@@ -143,8 +143,8 @@ impl Batch {
             if let Some(slot) = results.by_file.get_mut(index) {
                 *slot = result.unwrap_or_else(|_| Err(io::Error::other("the sync panicked")));
             }
-            results.left -= 1;
-            if results.left == 0 {
+            results.remaining -= 1;
+            if results.remaining == 0 {
                 self.finished.notify_one();
             }
         }
@@ -157,7 +157,7 @@ impl Batch {
     /// Blocks until every file has a result, and returns the results.
     fn wait(&self) -> Vec<io::Result<()>> {
         let mut results = self.results.lock();
-        while results.left > 0 {
+        while results.remaining > 0 {
             self.finished.wait(&mut results);
         }
         mem::take(&mut results.by_file)
@@ -220,11 +220,11 @@ mod tests {
         for (synced, threads) in [(0, 0), (1, 0), (3, 2), (2, 2), (40, SyncPool::THREADS), (40, SyncPool::THREADS)] {
             assert_eq!(pool.sync(&files[..synced], File::sync_data).len(), synced);
             assert_eq!(count(&pool), threads, "after {synced} files");
-            assert!(pool.orders.state.lock().batches.is_empty(), "a finished batch should leave the queue");
+            assert!(pool.queue.state.lock().batches.is_empty(), "a finished batch should leave the queue");
         }
-        let orders = Arc::downgrade(&pool.orders);
+        let queue = Arc::downgrade(&pool.queue);
         drop(pool);
-        assert!(orders.upgrade().is_none(), "all threads should have exited and released the queue");
+        assert!(queue.upgrade().is_none(), "all threads should have exited and released the queue");
     }
 
     #[test]

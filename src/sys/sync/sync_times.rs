@@ -7,7 +7,7 @@ use crate::sync::{AtomicU32, AtomicU64, Ordering};
 
 /// Number of recent sync durations that are kept: enough for a 99th percentile, and few enough to cover only the last
 /// minutes.
-const REMEMBERED: usize = 256;
+const RECENT_SAMPLES: usize = 256;
 
 /// Records the durations of a broker's file syncs. The fields are updated independently, so a snapshot can be slightly
 /// inconsistent.
@@ -16,7 +16,7 @@ pub(crate) struct SyncTimes {
     count: AtomicU64,
     micros: AtomicU64,
     /// Ring buffer of the most recent durations, in microseconds.
-    last: [AtomicU32; REMEMBERED],
+    last: [AtomicU32; RECENT_SAMPLES],
 }
 
 /// Statistics on the duration of syncs. Files that are synced together count as one sync.
@@ -39,16 +39,16 @@ impl SyncTimes {
     pub(in crate::sys) fn measure<T>(&self, sync: impl FnOnce() -> T) -> T {
         let watch = Stopwatch::start();
         let outcome = sync();
-        self.note(watch.elapsed());
+        self.record(watch.elapsed());
         outcome
     }
 
-    fn note(&self, time: Duration) {
+    fn record(&self, time: Duration) {
         let micros = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         self.micros.fetch_add(u64::from(micros), Ordering::Relaxed);
-        if let Some(place) = self.last.get(number as usize % REMEMBERED) {
-            place.store(micros, Ordering::Relaxed);
+        if let Some(slot) = self.last.get(number as usize % RECENT_SAMPLES) {
+            slot.store(micros, Ordering::Relaxed);
         }
     }
 
@@ -57,12 +57,12 @@ impl SyncTimes {
         let mut last: Vec<_> = self.last.iter().map(|micros| micros.load(Ordering::Relaxed)).collect();
         last.truncate(usize::try_from(count).unwrap_or(usize::MAX));
         last.sort_unstable();
-        let at = |percent: usize| {
+        let percentile = |percent: usize| {
             let micros = last.get((last.len() * percent / 100).min(last.len().saturating_sub(1))).copied();
             Duration::from_micros(u64::from(micros.unwrap_or(0)))
         };
         let total = Duration::from_micros(self.micros.load(Ordering::Relaxed));
-        SyncStats { count, total, median: at(50), p99: at(99), max: at(100) }
+        SyncStats { count, total, median: percentile(50), p99: percentile(99), max: percentile(100) }
     }
 }
 
@@ -82,11 +82,11 @@ mod tests {
         let times = SyncTimes::default();
         assert_eq!(times.stats(), SyncStats::default());
         let millis = Duration::from_millis;
-        times.note(millis(7));
+        times.record(millis(7));
         let stats = times.stats();
         assert_eq!([stats.median, stats.p99, stats.max, stats.total], [millis(7); 4]);
-        (0..1000).for_each(|_| times.note(millis(1)));
-        times.note(millis(100));
+        (0..1000).for_each(|_| times.record(millis(1)));
+        times.record(millis(100));
         let stats = times.stats();
         assert_eq!((stats.count, stats.total), (1002, millis(1107)));
         assert_eq!([stats.median, stats.p99, stats.max], [1, 1, 100].map(millis));

@@ -8,7 +8,7 @@ mod unix;
 mod windows;
 
 #[cfg(any(test, feature = "simulation"))]
-pub(crate) use errno::error_of;
+pub(crate) use errno::error_from_errno;
 #[cfg(unix)]
 pub(crate) use unix::{access, free_bytes, handles_allowed, inode, is_out_of_handles, owner};
 #[cfg(windows)]
@@ -17,9 +17,9 @@ pub(crate) use windows::{access, free_bytes, handles_allowed, inode, is_out_of_h
 /// The owner of a file, for the error message shown to a user who cannot write to it.
 #[derive(Debug)]
 #[cfg_attr(windows, allow(dead_code, reason = "Windows does not report the owner"))]
-pub(crate) enum Owner {
+pub(crate) enum FileOwner {
     /// The current user owns the file, but `mode` denies the access.
-    Ours { mode: u32 },
+    CurrentUser { mode: u32 },
     /// Another user owns the file. Holds the names of the owner and of the current user.
     Other { owner: String, user: String },
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::process::geteuid;
 
-use super::Owner;
+use super::FileOwner;
 
 /// Checks that the current user may read and write a file, or create and remove entries in a directory. Also fails if
 /// the check itself is not possible.
@@ -18,12 +18,12 @@ pub(crate) fn access(path: &Path, is_dir: bool) -> io::Result<()> {
 }
 
 /// Returns the owner of a file, or `None` if its metadata cannot be read.
-pub(crate) fn owner(path: &Path) -> Option<Owner> {
-    let (found, user) = (fs::metadata(path).ok()?, geteuid().as_raw());
-    if found.uid() == user {
-        return Some(Owner::Ours { mode: found.mode() & 0o7777 });
+pub(crate) fn owner(path: &Path) -> Option<FileOwner> {
+    let (stat, user) = (fs::metadata(path).ok()?, geteuid().as_raw());
+    if stat.uid() == user {
+        return Some(FileOwner::CurrentUser { mode: stat.mode() & 0o7777 });
     }
-    Some(Owner::Other { owner: user_name(found.uid()), user: user_name(user) })
+    Some(FileOwner::Other { owner: user_name(stat.uid()), user: user_name(user) })
 }
 
 /// Returns the inode number, which distinguishes this file from one that later replaces it at the same path.
@@ -34,8 +34,8 @@ pub(crate) fn inode(file: &File) -> io::Result<u64> {
 /// Returns the bytes available to non-root users on the file's file system, or `None` if the query fails.
 #[allow(clippy::unnecessary_cast, reason = "the field types vary by platform")]
 pub(crate) fn free_bytes(file: &File) -> Option<u64> {
-    let found = rustix::fs::fstatvfs(file).ok()?;
-    Some((found.f_bavail as u64).saturating_mul(found.f_frsize as u64))
+    let stat = rustix::fs::fstatvfs(file).ok()?;
+    Some((stat.f_bavail as u64).saturating_mul(stat.f_frsize as u64))
 }
 
 /// Returns the process's limit on open file descriptors.

@@ -28,7 +28,7 @@ fn unique_mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
     None
 }
 
-/// Implements [`Disk::whereabouts`](crate::sys::Disk::whereabouts).
+/// Implements [`Disk::cache_identity`](crate::sys::Disk::cache_identity).
 ///
 /// - The boot id changes with every boot, and a mount id is never reused.
 /// - A file that is copied or unpacked over the original can get the same inode number and timestamps, except for the
@@ -49,10 +49,10 @@ pub(super) fn whereabouts(dir: BorrowedFd<'_>, name: &Path) -> Option<String> {
     let kind = fstatfs(&file).ok()?.f_type as u32;
     let needed = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::BTIME | UNIQUE_MOUNT;
     let found = statx(&file, "", AtFlags::EMPTY_PATH, needed | StatxFlags::DIOALIGN).ok()?;
-    let is_told = StatxFlags::from_bits_retain(found.stx_mask).contains(needed);
+    let has_all_fields = StatxFlags::from_bits_retain(found.stx_mask).contains(needed);
     let is_dir = rustix::fs::FileType::from_raw_mode(found.stx_mode.into()) == rustix::fs::FileType::Directory;
     let reads_device = is_dir || (1..=4096).contains(&found.stx_dio_mem_align) && found.stx_dio_offset_align <= 4096;
-    if !is_told || !(kind == TMPFS || [EXT4, XFS].contains(&kind) && reads_device) {
+    if !has_all_fields || !(kind == TMPFS || [EXT4, XFS].contains(&kind) && reads_device) {
         return None;
     }
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;

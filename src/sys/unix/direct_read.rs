@@ -22,22 +22,22 @@ pub(super) const DIRECT: OFlags = OFlags::empty();
 const BLOCK: usize = 4096;
 
 /// Bytes per read: large enough for good throughput, and small enough not to starve other I/O.
-const WINDOW: usize = 2 << 20;
+const READ_LEN: usize = 2 << 20;
 
 /// An aligned read buffer for sequential direct reads of a file.
 #[derive(Debug, Default)]
-pub(super) struct DeviceWindow {
+pub(super) struct DirectReader {
     /// The allocation, with one extra block so that an aligned start can be chosen.
-    room: Vec<u8>,
+    buffer: Vec<u8>,
     /// The range of `buffer` that holds valid data.
     blocks: Range<usize>,
     /// The file position of the buffered data.
-    from: u64,
+    file_pos: u64,
     /// Whether the buffered data reaches the end of the file.
     is_last: bool,
 }
 
-impl DeviceWindow {
+impl DirectReader {
     /// Reads up to `buffer.len()` bytes at `pos`. The read is short only at the end of the file.
     pub(super) fn read(&mut self, file: &File, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
         if self.bytes(pos).is_none_or(|bytes| bytes.len() < buffer.len() && !self.is_last) {
@@ -45,28 +45,28 @@ impl DeviceWindow {
         }
         let bytes = self.bytes(pos).unwrap_or_default();
         let count = bytes.len().min(buffer.len());
-        if let (Some(to), Some(from)) = (buffer.get_mut(..count), bytes.get(..count)) {
-            to.copy_from_slice(from);
+        if let (Some(to), Some(file_pos)) = (buffer.get_mut(..count), bytes.get(..count)) {
+            to.copy_from_slice(file_pos);
         }
         Ok(count)
     }
 
     /// Returns the buffered bytes from file position `pos` onward.
     fn bytes(&self, pos: u64) -> Option<&[u8]> {
-        let ahead = usize::try_from(pos.checked_sub(self.from)?).ok()?;
-        self.room.get(self.blocks.clone())?.get(ahead..)
+        let skip = usize::try_from(pos.checked_sub(self.file_pos)?).ok()?;
+        self.buffer.get(self.blocks.clone())?.get(skip..)
     }
 
     fn fill(&mut self, file: &File, pos: u64, len: usize) -> io::Result<()> {
-        let ahead = (pos % BLOCK as u64) as usize;
-        let len = (ahead + len).max(WINDOW).next_multiple_of(BLOCK);
-        resize_with_zeros(&mut self.room, len + BLOCK);
-        let start = self.room.as_ptr().align_offset(BLOCK);
-        (self.blocks, self.from, self.is_last) = (start..start, pos - ahead as u64, false);
-        let blocks = self.room.get_mut(start..start + len).unwrap_or_default();
+        let skip = (pos % BLOCK as u64) as usize;
+        let len = (skip + len).max(READ_LEN).next_multiple_of(BLOCK);
+        resize_with_zeros(&mut self.buffer, len + BLOCK);
+        let start = self.buffer.as_ptr().align_offset(BLOCK);
+        (self.blocks, self.file_pos, self.is_last) = (start..start, pos - skip as u64, false);
+        let blocks = self.buffer.get_mut(start..start + len).unwrap_or_default();
         let mut filled = 0;
         while let Some(rest) = blocks.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-            match file.read_at(rest, self.from + filled as u64) {
+            match file.read_at(rest, self.file_pos + filled as u64) {
                 Ok(read) => {
                     filled += read;
                     // A partial block only occurs at the end of the file.
@@ -97,7 +97,7 @@ mod tests {
         let file = disk.open(&path, OpenMode::Create).unwrap();
         file.write_at(&content, 0).unwrap();
         file.sync(SyncPoint::Commit).unwrap();
-        let Ok(device) = disk.open(&path, OpenMode::Device) else {
+        let Ok(device) = disk.open(&path, OpenMode::Direct) else {
             return println!("skipped: this file system does not support direct reads");
         };
         for pos in [0, 1, 4095, 4096, 4097, 12_288, 19_999, 20_000, 20_001, 30_000] {

@@ -9,7 +9,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, statat};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::super::lock::{LockFailure, LockFiles, read_pid, write_pid};
-use super::process::Process;
+use super::process::ForkGuard;
 use super::record_lock::{lock_records, unlock_records};
 
 /// The lock on a data directory, held until this value is dropped. The kernel releases it when the process exits for
@@ -20,27 +20,27 @@ use super::record_lock::{lock_records, unlock_records};
 #[derive(Debug)]
 pub(super) struct DirectoryLock {
     file: File,
-    mark: Option<File>,
+    marker: Option<File>,
     /// The process that acquired the lock. A forked child must not release it.
-    process: Process,
+    process: ForkGuard,
 }
 
 impl DirectoryLock {
     /// Acquires the lock, or fails immediately if another owner holds it.
     pub(super) fn acquire(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Self, LockFailure> {
         // Lock the marker file first, so that a rejected opener never holds the lock file, even briefly.
-        let mark = lock_mark(dir, files)?;
+        let marker = lock_marker(dir, files)?;
         let file = lock_file(dir, files.lock).inspect_err(|_| {
-            let _ = mark.as_ref().map(File::unlock);
+            let _ = marker.as_ref().map(File::unlock);
         })?;
-        Ok(DirectoryLock { file, mark, process: Process::current() })
+        Ok(DirectoryLock { file, marker, process: ForkGuard::current() })
     }
 
     /// Locks the marker file if it did not exist when the lock was acquired. This can block briefly on a competing
     /// opener, which releases the marker as soon as it fails to get the lock file.
-    pub(super) fn add_mark(&mut self, dir: BorrowedFd<'_>, files: LockFiles) {
-        if self.mark.is_none() {
-            self.mark = open(dir, files.mark, OFlags::RDONLY).ok().filter(|mark| mark.lock().is_ok());
+    pub(super) fn add_marker(&mut self, dir: BorrowedFd<'_>, files: LockFiles) {
+        if self.marker.is_none() {
+            self.marker = open(dir, files.marker, OFlags::RDONLY).ok().filter(|marker| marker.lock().is_ok());
         }
     }
 
@@ -51,10 +51,10 @@ impl DirectoryLock {
     /// [`Held`](LockFailure::Held) if another process has taken the lock meanwhile, and `NotFound` if the marker file
     /// was removed or replaced too.
     pub(super) fn renew(&mut self, dir: BorrowedFd<'_>, files: LockFiles) -> Result<(), LockFailure> {
-        if is_at(&self.file, dir, files.lock) {
+        if is_same_file(&self.file, dir, files.lock) {
             return Ok(());
         }
-        if self.mark.as_ref().is_some_and(|mark| !is_at(mark, dir, files.mark)) {
+        if self.marker.as_ref().is_some_and(|marker| !is_same_file(marker, dir, files.marker)) {
             return Err(LockFailure::Io(io::ErrorKind::NotFound.into()));
         }
         match lock_file(dir, files.lock) {
@@ -74,7 +74,7 @@ impl Drop for DirectoryLock {
         if self.process.is_current() {
             unlock_records(&self.file);
             let _ = self.file.unlock();
-            let _ = self.mark.as_ref().map(File::unlock);
+            let _ = self.marker.as_ref().map(File::unlock);
         }
     }
 }
@@ -97,16 +97,16 @@ fn lock_file(dir: BorrowedFd<'_>, name: &str) -> Result<File, LockFailure> {
 /// Locks the marker file. Returns `None` if it does not exist yet, or if it is locked but hard-linked, since the holder
 /// may be using a copy of the directory. In those cases, and if the system cannot lock the file, only the lock file
 /// protects the directory.
-fn lock_mark(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Option<File>, LockFailure> {
-    let Ok(mark) = open(dir, files.mark, OFlags::RDONLY) else { return Ok(None) };
-    if matches!(mark.try_lock(), Err(TryLockError::WouldBlock)) {
-        if mark.metadata().is_ok_and(|metadata| metadata.nlink() > 1) {
+fn lock_marker(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Option<File>, LockFailure> {
+    let Ok(marker) = open(dir, files.marker, OFlags::RDONLY) else { return Ok(None) };
+    if matches!(marker.try_lock(), Err(TryLockError::WouldBlock)) {
+        if marker.metadata().is_ok_and(|metadata| metadata.nlink() > 1) {
             return Ok(None);
         }
         let pid = open(dir, files.lock, OFlags::RDONLY).ok().and_then(|mut file| read_pid(&mut file));
         return Err(LockFailure::Held(pid));
     }
-    Ok(Some(mark))
+    Ok(Some(marker))
 }
 
 fn open(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> io::Result<File> {
@@ -117,10 +117,10 @@ fn open(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> io::Result<File> {
 /// Returns whether `name` still refers to `file`. Errors other than `ENOENT` count as true, because the process may
 /// merely have lost permission by switching users.
 #[allow(clippy::unnecessary_cast, reason = "the field types vary by platform")]
-fn is_at(file: &File, dir: BorrowedFd<'_>, name: &str) -> bool {
+fn is_same_file(file: &File, dir: BorrowedFd<'_>, name: &str) -> bool {
     match (file.metadata(), statat(dir, name, AtFlags::empty())) {
-        (Ok(file), Ok(there)) => (file.dev(), file.ino()) == (there.st_dev as u64, there.st_ino as u64),
-        (_, there) => !matches!(there, Err(Errno::NOENT)),
+        (Ok(file), Ok(at_path)) => (file.dev(), file.ino()) == (at_path.st_dev as u64, at_path.st_ino as u64),
+        (_, at_path) => !matches!(at_path, Err(Errno::NOENT)),
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
 
     use super::*;
 
-    const FILES: LockFiles = LockFiles { lock: ".lock", mark: "mark" };
+    const FILES: LockFiles = LockFiles { lock: ".lock", marker: "mark" };
 
     fn lock(dir: &tempfile::TempDir) -> Result<DirectoryLock, LockFailure> {
         DirectoryLock::acquire(File::open(dir.path()).unwrap().as_fd(), FILES)
@@ -149,7 +149,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("mark"), "").unwrap();
         let locked = lock(&dir).unwrap();
-        let copies = [&locked.file, locked.mark.as_ref().unwrap()].map(|file| file.try_clone().unwrap());
+        let copies = [&locked.file, locked.marker.as_ref().unwrap()].map(|file| file.try_clone().unwrap());
         drop(locked);
         lock(&dir).unwrap(); // the copies simulate a child between fork and exec
         drop(copies);
@@ -172,7 +172,7 @@ mod tests {
         let handle = File::open(dir.path()).unwrap();
         let mut locked = lock(&dir).unwrap();
         std::fs::write(dir.path().join("mark"), "").unwrap();
-        locked.add_mark(handle.as_fd(), FILES);
+        locked.add_marker(handle.as_fd(), FILES);
         std::fs::remove_file(dir.path().join(".lock")).unwrap();
         assert_held(lock(&dir), None);
         assert!(!dir.path().join(".lock").exists(), "a rejected opener should not create the lock file");
@@ -188,7 +188,7 @@ mod tests {
             matches!(locked.renew(handle.as_fd(), FILES), Err(LockFailure::Io(_))),
             "renewal should fail once both files are replaced"
         );
-        locked.mark = None;
+        locked.marker = None;
         assert!(matches!(locked.renew(handle.as_fd(), FILES), Err(LockFailure::Held(_))));
     }
 
@@ -209,15 +209,15 @@ mod tests {
         let handle = File::open(dir.path()).unwrap();
         let mut locked = lock(&dir).unwrap();
         std::fs::write(dir.path().join("mark"), "").unwrap();
-        let passing = File::open(dir.path().join("mark")).unwrap();
-        passing.lock().unwrap();
+        let competitor = File::open(dir.path().join("mark")).unwrap();
+        competitor.lock().unwrap();
         std::thread::scope(|scope| {
-            let adding = scope.spawn(|| locked.add_mark(handle.as_fd(), FILES));
+            let adding = scope.spawn(|| locked.add_marker(handle.as_fd(), FILES));
             std::thread::yield_now();
-            passing.unlock().unwrap();
+            competitor.unlock().unwrap();
             adding.join().unwrap();
         });
-        assert!(locked.mark.is_some());
+        assert!(locked.marker.is_some());
     }
 
     /// Defends D18: Apache Kafka takes a POSIX record lock. Such a lock conflicts with an open file description lock

@@ -14,7 +14,7 @@ use rustix::io::retry_on_intr;
 
 use super::super::lock::{LockFailure, LockFiles};
 use super::directory_lock::DirectoryLock;
-use super::process::Process;
+use super::process::ForkGuard;
 use crate::sync::{Mutex, OnceLock};
 
 /// A data directory that is accessed through its descriptor instead of its path, and locked against other writers.
@@ -27,22 +27,22 @@ use crate::sync::{Mutex, OnceLock};
 /// system offers these calls by descriptor. And on file systems without stable inode numbers (overlayfs, network file
 /// systems, FUSE), only the data directory itself is protected.
 #[derive(Debug)]
-pub(crate) struct HeldDirectory {
+pub(crate) struct PinnedDirectory {
     path: PathBuf,
     dir: File,
     files: LockFiles,
     /// The directory lock. `None` before locking and after release.
     lock: Mutex<Option<DirectoryLock>>,
     /// The identity of each subdirectory at its first access. `None` if the file system has no stable identities.
-    inner: Mutex<HashMap<OsString, Option<Identity>>>,
+    subdirs: Mutex<HashMap<OsString, Option<DirIdentity>>>,
     /// Set to the reason once ownership of the directory is lost. All changes are then rejected.
-    lost: OnceLock<String>,
-    process: Process,
+    lost_reason: OnceLock<String>,
+    process: ForkGuard,
 }
 
 /// Distinguishes a directory from one that later replaces it, even if the inode number is reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Identity {
+struct DirIdentity {
     device: u64,
     inode: u64,
     created: Option<SystemTime>,
@@ -50,31 +50,31 @@ struct Identity {
 
 /// A path for the `*at` system calls: a base directory and a name relative to it.
 #[derive(Debug)]
-pub(super) struct Place<'a> {
-    start: Start<'a>,
+pub(super) struct ResolvedPath<'a> {
+    base: BaseDir<'a>,
     pub(super) name: &'a Path,
 }
 
 #[derive(Debug)]
-enum Start<'a> {
+enum BaseDir<'a> {
     /// The current working directory, for paths outside the data directory.
-    Anywhere,
-    Held(&'a File),
+    WorkingDir,
+    DataDir(&'a File),
     /// A subdirectory of the data directory.
-    Inner(File),
+    Subdir(File),
 }
 
-impl HeldDirectory {
+impl PinnedDirectory {
     /// Opens and pins the directory that is currently at `path`, without locking it.
     pub(crate) fn open(path: &Path, files: LockFiles) -> io::Result<Self> {
-        Ok(HeldDirectory {
+        Ok(PinnedDirectory {
             path: path.to_owned(),
             dir: open_dir(CWD, path)?,
             files,
             lock: Mutex::new(None),
-            inner: Mutex::default(),
-            lost: OnceLock::new(),
-            process: Process::current(),
+            subdirs: Mutex::default(),
+            lost_reason: OnceLock::new(),
+            process: ForkGuard::current(),
         })
     }
 
@@ -83,7 +83,7 @@ impl HeldDirectory {
         &self.path
     }
 
-    /// Locks the directory until [`release`](HeldDirectory::release) is called. Fails immediately if it is already
+    /// Locks the directory until [`release`](PinnedDirectory::release) is called. Fails immediately if it is already
     /// locked.
     pub(crate) fn lock(&self) -> Result<(), LockFailure> {
         *self.lock.lock() = Some(DirectoryLock::acquire(self.dir.as_fd(), self.files)?);
@@ -91,9 +91,9 @@ impl HeldDirectory {
     }
 
     /// Also locks the marker file, if it was created after the directory was locked.
-    pub(crate) fn lock_mark(&self) {
+    pub(crate) fn lock_marker(&self) {
         if let Some(lock) = self.lock.lock().as_mut() {
-            lock.add_mark(self.dir.as_fd(), self.files);
+            lock.add_marker(self.dir.as_fd(), self.files);
         }
     }
 
@@ -111,7 +111,7 @@ impl HeldDirectory {
     #[inline]
     pub(super) fn check(&self) -> io::Result<()> {
         self.process.check().map_err(io::Error::other)?;
-        self.lost.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
+        self.lost_reason.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
     }
 
     /// Checks that no other directory has taken this one's path, and that this process still holds the lock. Otherwise
@@ -119,12 +119,12 @@ impl HeldDirectory {
     ///
     /// Called periodically, and before any data counts as durable, because a restart would not find data in a replaced
     /// directory. A directory that was only renamed, with nothing new at its path, passes the check.
-    pub(super) fn confirm(&self) -> io::Result<()> {
+    pub(super) fn check_ownership(&self) -> io::Result<()> {
         self.check()?;
         let mut lock = self.lock.lock();
         let Some(lock) = lock.as_mut() else { return Ok(()) };
-        let found = if self.is_replaced() {
-            let now = self.current_path().map(|place| place.display().to_string());
+        let reason = if self.is_replaced() {
+            let now = self.current_path().map(|path| path.display().to_string());
             match now.as_deref() {
                 Some(now) if now.ends_with(" (deleted)") => {
                     format!("{REPLACED}, which was deleted along with its records")
@@ -142,13 +142,13 @@ impl HeldDirectory {
                 }
             }
         };
-        let _ = self.lost.set(found);
+        let _ = self.lost_reason.set(reason);
         self.check()
     }
 
     fn is_replaced(&self) -> bool {
-        let (Ok(there), Ok(held)) = (fs::metadata(&self.path), self.dir.metadata()) else { return false };
-        (there.dev(), there.ino()) != (held.dev(), held.ino())
+        let (Ok(at_path), Ok(held)) = (fs::metadata(&self.path), self.dir.metadata()) else { return false };
+        (at_path.dev(), at_path.ino()) != (held.dev(), held.ino())
     }
 
     /// Returns the directory's current path, if the system can report it.
@@ -169,96 +169,96 @@ impl HeldDirectory {
 
     /// Resolves `path` relative to this directory, or returns `None` if it lies outside. This still works after
     /// ownership was lost, so that reads can continue.
-    pub(super) fn find<'a>(&'a self, path: &'a Path) -> io::Result<Option<Place<'a>>> {
+    pub(super) fn resolve<'a>(&'a self, path: &'a Path) -> io::Result<Option<ResolvedPath<'a>>> {
         let Ok(name) = path.strip_prefix(&self.path) else { return Ok(None) };
         self.process.check().map_err(io::Error::other)?;
         let mut parts = name.components();
         Ok(Some(match (parts.next(), parts.as_path()) {
-            (None, _) => Place { start: Start::Held(&self.dir), name: Path::new(".") },
+            (None, _) => ResolvedPath { base: BaseDir::DataDir(&self.dir), name: Path::new(".") },
             (Some(Component::Normal(first)), rest) if !rest.as_os_str().is_empty() => {
-                Place { start: Start::Inner(self.open_inner(first)?), name: rest }
+                ResolvedPath { base: BaseDir::Subdir(self.open_subdir(first)?), name: rest }
             }
-            _ => Place { start: Start::Held(&self.dir), name },
+            _ => ResolvedPath { base: BaseDir::DataDir(&self.dir), name },
         }))
     }
 
     /// Opens a subdirectory. Fails if it was replaced since its first access.
-    fn open_inner(&self, name: &OsStr) -> io::Result<File> {
+    fn open_subdir(&self, name: &OsStr) -> io::Result<File> {
         let dir = open_dir(self.dir.as_fd(), Path::new(name))?;
-        self.compare(name, &dir)?;
+        self.check_identity(name, &dir)?;
         Ok(dir)
     }
 
     /// Records the identity of subdirectory `name` on first access, and fails later if `dir` has a different identity.
-    fn compare(&self, name: &OsStr, dir: &File) -> io::Result<()> {
-        if let Some(known) = self.inner.lock().get(name).copied() {
-            let is_known = known.is_none_or(|known| Identity::read(dir).is_ok_and(|found| found == known));
+    fn check_identity(&self, name: &OsStr, dir: &File) -> io::Result<()> {
+        if let Some(known) = self.subdirs.lock().get(name).copied() {
+            let is_known = known.is_none_or(|known| DirIdentity::read(dir).is_ok_and(|found| found == known));
             return if is_known { Ok(()) } else { Err(io::Error::other(REPLACED)) };
         }
-        let identity = if has_lasting_numbers(dir) { Some(Identity::read(dir)?) } else { None };
-        self.inner.lock().insert(name.to_owned(), identity);
+        let identity = if has_lasting_numbers(dir) { Some(DirIdentity::read(dir)?) } else { None };
+        self.subdirs.lock().insert(name.to_owned(), identity);
         Ok(())
     }
 
     /// Opens the directory at `path`, or returns `None` if it lies outside this one. Fails for a subdirectory that was
     /// replaced.
     pub(super) fn open_dir(&self, path: &Path) -> io::Result<Option<File>> {
-        let Some(place) = self.find(path)? else { return Ok(None) };
-        let dir = open_dir(place.dir(), place.name)?;
-        if let Some(name) = self.inner_name(path) {
-            self.compare(name, &dir)?;
+        let Some(resolved) = self.resolve(path)? else { return Ok(None) };
+        let dir = open_dir(resolved.dir(), resolved.name)?;
+        if let Some(name) = self.child_name(path) {
+            self.check_identity(name, &dir)?;
         }
         Ok(Some(dir))
     }
 
     /// Runs `act`, which renames or removes `path`, unless that is a subdirectory that was replaced. Then forgets its
     /// identity, so that the name can be reused.
-    pub(super) fn take_away(&self, path: &Path, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let known = self.inner_name(path).filter(|name| self.inner.lock().contains_key(*name));
+    pub(super) fn rename_or_remove(&self, path: &Path, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let known = self.child_name(path).filter(|name| self.subdirs.lock().contains_key(*name));
         if let Some(name) = known {
-            self.open_inner(name)?;
+            self.open_subdir(name)?;
         }
         act()?;
-        known.map(|name| self.inner.lock().remove(name));
+        known.map(|name| self.subdirs.lock().remove(name));
         Ok(())
     }
 
     /// Forgets the recorded identity for `path`, because the engine has just created a new directory there.
-    pub(super) fn note_made(&self, path: &Path) {
-        if let Some(name) = self.inner_name(path) {
-            self.inner.lock().remove(name);
+    pub(super) fn on_dir_created(&self, path: &Path) {
+        if let Some(name) = self.child_name(path) {
+            self.subdirs.lock().remove(name);
         }
     }
 
     /// Returns the file name of `path` if it is a direct child of this directory.
-    fn inner_name<'a>(&self, path: &'a Path) -> Option<&'a OsStr> {
+    fn child_name<'a>(&self, path: &'a Path) -> Option<&'a OsStr> {
         path.file_name().filter(|_| path.parent() == Some(&self.path))
     }
 }
 
-impl<'a> Place<'a> {
+impl<'a> ResolvedPath<'a> {
     /// Wraps a path that is outside the data directory.
-    pub(super) fn anywhere(path: &'a Path) -> Self {
-        Place { start: Start::Anywhere, name: path }
+    pub(super) fn outside(path: &'a Path) -> Self {
+        ResolvedPath { base: BaseDir::WorkingDir, name: path }
     }
 
-    pub(super) fn is_anywhere(&self) -> bool {
-        matches!(self.start, Start::Anywhere)
+    pub(super) fn is_outside(&self) -> bool {
+        matches!(self.base, BaseDir::WorkingDir)
     }
 
     pub(super) fn dir(&self) -> BorrowedFd<'_> {
-        match &self.start {
-            Start::Anywhere => CWD,
-            Start::Held(dir) => dir.as_fd(),
-            Start::Inner(dir) => dir.as_fd(),
+        match &self.base {
+            BaseDir::WorkingDir => CWD,
+            BaseDir::DataDir(dir) => dir.as_fd(),
+            BaseDir::Subdir(dir) => dir.as_fd(),
         }
     }
 }
 
-impl Identity {
+impl DirIdentity {
     fn read(dir: &File) -> io::Result<Self> {
         let metadata = dir.metadata()?;
-        Ok(Identity { device: metadata.dev(), inode: metadata.ino(), created: metadata.created().ok() })
+        Ok(DirIdentity { device: metadata.dev(), inode: metadata.ino(), created: metadata.created().ok() })
     }
 }
 

@@ -8,41 +8,41 @@ use rustix::process::{Resource, getrlimit};
 use crate::sync::{AtomicUsize, OnceLock, Ordering};
 
 /// The maps of log files in this process, over all its brokers.
-static MAPS: Maps = Maps::new();
+static MAPS: MapTotals = MapTotals::new();
 
 /// Totals that any thread updates when it maps or unmaps a file. They synchronize no other memory; a stale value at
 /// worst rejects a map that would fit.
 #[derive(Debug)]
-struct Maps {
+struct MapTotals {
     count: AtomicUsize,
     bytes: AtomicUsize,
 }
 
-impl Maps {
+impl MapTotals {
     const fn new() -> Self {
-        Maps { count: AtomicUsize::new(0), bytes: AtomicUsize::new(0) }
+        MapTotals { count: AtomicUsize::new(0), bytes: AtomicUsize::new(0) }
     }
 }
 
 /// A permit for one map, which counts against the budget until it is dropped.
 #[derive(Debug)]
-pub(super) struct MapCount {
-    maps: &'static Maps,
+pub(super) struct MapPermit {
+    maps: &'static MapTotals,
     len: usize,
 }
 
-impl MapCount {
+impl MapPermit {
     /// Acquires a permit for a map of `len` bytes. Returns `None` if that would exceed three quarters of the system's
     /// map limit, or the [address space budget](bytes_allowed).
     pub(super) fn take(len: usize) -> Option<Self> {
-        MapCount::take_from(&MAPS, len, allowed(), bytes_allowed(MAPS.bytes.load(Ordering::Relaxed)))
+        MapPermit::take_from(&MAPS, len, allowed(), bytes_allowed(MAPS.bytes.load(Ordering::Relaxed)))
     }
 
-    fn take_from(maps: &'static Maps, len: usize, allowed: usize, bytes_allowed: usize) -> Option<Self> {
-        if !take_of(&maps.count, allowed) {
+    fn take_from(maps: &'static MapTotals, len: usize, allowed: usize, bytes_allowed: usize) -> Option<Self> {
+        if !try_increment(&maps.count, allowed) {
             return None;
         }
-        let counted = MapCount { maps, len }; // dropping it undoes both additions
+        let counted = MapPermit { maps, len }; // dropping it undoes both additions
         (maps.bytes.fetch_add(len, Ordering::Relaxed) + len <= bytes_allowed).then_some(counted)
     }
 }
@@ -78,15 +78,15 @@ fn address_space() -> usize {
     top.next_power_of_two().max(1 << 38)
 }
 
-fn take_of(count: &AtomicUsize, allowed: usize) -> bool {
-    let has_room = count.fetch_add(1, Ordering::Relaxed) < allowed / 4 * 3;
-    if !has_room {
+fn try_increment(count: &AtomicUsize, allowed: usize) -> bool {
+    let is_within_limit = count.fetch_add(1, Ordering::Relaxed) < allowed / 4 * 3;
+    if !is_within_limit {
         count.fetch_sub(1, Ordering::Relaxed);
     }
-    has_room
+    is_within_limit
 }
 
-impl Drop for MapCount {
+impl Drop for MapPermit {
     fn drop(&mut self) {
         self.maps.count.fetch_sub(1, Ordering::Relaxed);
         self.maps.bytes.fetch_sub(self.len, Ordering::Relaxed);
@@ -97,8 +97,8 @@ impl Drop for MapCount {
 pub(crate) fn allowed() -> usize {
     static ALLOWED: OnceLock<usize> = OnceLock::new();
     *ALLOWED.get_or_init(|| {
-        let told = std::fs::read_to_string("/proc/sys/vm/max_map_count").ok();
-        told.and_then(|told| told.trim().parse().ok()).unwrap_or(65_530)
+        let text = std::fs::read_to_string("/proc/sys/vm/max_map_count").ok();
+        text.and_then(|text| text.trim().parse().ok()).unwrap_or(65_530)
     })
 }
 
@@ -108,10 +108,10 @@ mod tests {
 
     #[test]
     fn rejected_map_is_not_counted() {
-        static MAPS: Maps = Maps::new();
+        static MAPS: MapTotals = MapTotals::new();
         let totals = || (MAPS.count.load(Ordering::Relaxed), MAPS.bytes.load(Ordering::Relaxed));
         for (bytes_allowed, granted) in [(1000, 30), (125, 12)] {
-            let taken: Vec<_> = (0..100).filter_map(|_| MapCount::take_from(&MAPS, 10, 40, bytes_allowed)).collect();
+            let taken: Vec<_> = (0..100).filter_map(|_| MapPermit::take_from(&MAPS, 10, 40, bytes_allowed)).collect();
             assert_eq!((taken.len(), totals()), (granted, (granted, granted * 10)));
             drop(taken);
             assert_eq!(totals(), (0, 0));
@@ -121,8 +121,8 @@ mod tests {
     #[test]
     fn quarter_of_the_map_limit_is_left_to_the_application() {
         let count = AtomicUsize::new(0);
-        assert_eq!((0..100).filter(|_| take_of(&count, 40)).count(), 30);
+        assert_eq!((0..100).filter(|_| try_increment(&count, 40)).count(), 30);
         count.fetch_sub(1, Ordering::Relaxed);
-        assert_eq!((0..100).filter(|_| take_of(&count, 40)).count(), 1);
+        assert_eq!((0..100).filter(|_| try_increment(&count, 40)).count(), 1);
     }
 }

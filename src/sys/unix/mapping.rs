@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 
 use memmap2::{Advice, Mmap, MmapOptions};
 
-use super::map_count::MapCount;
+use super::map_count::MapPermit;
 #[cfg(target_os = "linux")]
 use super::page_cache::CacheProbe;
 use crate::sync::{Arc, AtomicU32, Ordering};
@@ -40,12 +40,12 @@ pub(crate) struct Mapping {
     /// its write returns, and readers load it with acquire ordering. A stale value only hides the newest bytes.
     published: Arc<AtomicU32>,
     /// Declared after `map`, so that the permit is released only after the file is unmapped.
-    _count: MapCount,
+    _permit: MapPermit,
 }
 
 /// Starts write-back of a range of `file` without waiting for it.
 #[cfg(target_os = "linux")]
-pub(crate) fn begin_sync(file: &File, range: Range<u64>) {
+pub(crate) fn start_writeback(file: &File, range: Range<u64>) {
     let (Ok(from), Ok(len)) = (i64::try_from(range.start), i64::try_from(range.end - range.start)) else { return };
     // SAFETY: the call takes only integers and accesses no memory of this process. Its result can be ignored, because
     // the real sync reports any error.
@@ -55,7 +55,7 @@ pub(crate) fn begin_sync(file: &File, range: Range<u64>) {
 /// Returns the file's device and inode numbers.
 #[cfg(any(target_os = "linux", feature = "server"))]
 pub(super) fn identity(file: &File) -> Option<(u64, u64)> {
-    file.metadata().ok().map(|found| (found.dev(), found.ino()))
+    file.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 impl Mapping {
@@ -65,7 +65,7 @@ impl Mapping {
     pub(crate) fn new(file: &File, capacity: FilePos, published: &Arc<AtomicU32>) -> io::Result<Self> {
         debug_assert!(published.load(Ordering::Relaxed) <= capacity);
         let len = capacity.max(1) as usize; // every system rejects an empty map
-        let count = MapCount::take(len).ok_or(io::ErrorKind::OutOfMemory)?;
+        let count = MapPermit::take(len).ok_or(io::ErrorKind::OutOfMemory)?;
         // SAFETY: the map is private to this struct, and `slice` is the only access to its bytes. The type's
         // documentation explains why the borrowed bytes never change. Bytes beyond the end of the file are never
         // accessed, because `published` never exceeds what was written.
@@ -77,7 +77,7 @@ impl Mapping {
             #[cfg(target_os = "linux")]
             probe: CacheProbe::new(file),
             published: Arc::clone(published),
-            _count: count,
+            _permit: count,
         })
     }
 

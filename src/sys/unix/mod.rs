@@ -21,10 +21,10 @@ mod record_lock;
 #[allow(unsafe_code, reason = "a writable memory map; see the SAFETY comment")]
 mod write_map;
 
-pub(crate) use held_directory::HeldDirectory;
+pub(crate) use held_directory::PinnedDirectory;
 pub(super) use map_count::allowed as maps_allowed;
 pub(super) use mapping::Mapping;
 pub(super) use overlay::map_follows_writes;
-pub(crate) use process::Process;
+pub(crate) use process::ForkGuard;
 pub(crate) use real_disk::RealDisk;
-pub(crate) use write_map::Window;
+pub(crate) use write_map::WriteMap;

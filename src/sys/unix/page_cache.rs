@@ -14,7 +14,7 @@ use rustix::fs::{Access, Advice, AtFlags, CWD, Mode, OFlags, accessat, fadvise, 
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use rustix::param::page_size;
 
-use super::direct_read::DeviceWindow;
+use super::direct_read::DirectReader;
 use super::mapping::identity;
 
 /// Checks whether the pages of a mapped file are in memory. It holds no file descriptor between queries.
@@ -148,13 +148,13 @@ pub(super) fn matches_device(file: &File, range: Range<u64>) -> io::Result<bool>
     const CHUNK: u64 = 256 << 10;
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::DIRECT;
     let direct = File::from(open(descriptor_path(file), flags, Mode::empty())?);
-    let (mut window, mut cached, mut stored) = (DeviceWindow::default(), Vec::new(), Vec::new());
+    let (mut reader, mut cached, mut stored) = (DirectReader::default(), Vec::new(), Vec::new());
     for pos in range.clone().step_by(CHUNK as usize) {
         let len = (range.end - pos).min(CHUNK) as usize;
         crate::types::resize_with_zeros(&mut cached, len);
         crate::types::resize_with_zeros(&mut stored, len);
         file.read_exact_at(&mut cached, pos)?;
-        if window.read(&direct, &mut stored, pos)? != len || cached != stored {
+        if reader.read(&direct, &mut stored, pos)? != len || cached != stored {
             return Ok(false);
         }
     }

@@ -6,9 +6,9 @@ use crate::sync::{AtomicU64, OnceLock, Ordering};
 ///
 /// A forked child inherits all memory but none of the other threads. Their locks stay locked, waits for them never end,
 /// and the child's writes would interleave with the parent's. Code that holds this value therefore checks
-/// [`is_current`](Process::is_current) before it locks, waits or writes.
+/// [`is_current`](ForkGuard::is_current) before it locks, waits or writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Process(u64);
+pub(crate) struct ForkGuard(u64);
 
 /// Number of forks between the original process and this one. A child increments it before running any other code.
 static FORKS: AtomicU64 = AtomicU64::new(0);
@@ -22,21 +22,21 @@ unsafe extern "C" {
     ) -> libc::c_int;
 }
 
-extern "C" fn note_fork() {
+extern "C" fn on_fork() {
     FORKS.fetch_add(1, Ordering::Relaxed);
 }
 
-impl Process {
+impl ForkGuard {
     /// Returns the identity of the calling process.
     pub(crate) fn current() -> Self {
-        static IS_NOTED: OnceLock<()> = OnceLock::new();
-        IS_NOTED.get_or_init(|| {
+        static HANDLER_REGISTERED: OnceLock<()> = OnceLock::new();
+        HANDLER_REGISTERED.get_or_init(|| {
             // SAFETY: the handler takes no arguments and exists for the life of the program. It only increments an
             // atomic, which is allowed in a forked child regardless of what the parent's threads were doing. The call
             // fails only if memory is exhausted, and forks then remain undetected.
-            let _ = unsafe { pthread_atfork(None, None, Some(note_fork)) };
+            let _ = unsafe { pthread_atfork(None, None, Some(on_fork)) };
         });
-        Process(FORKS.load(Ordering::Relaxed))
+        ForkGuard(FORKS.load(Ordering::Relaxed))
     }
 
     /// Returns whether the caller runs in the process that created this value. Costs one atomic load.
@@ -48,11 +48,11 @@ impl Process {
     /// Fails with an explanatory message if the caller runs in a forked child.
     #[inline]
     pub(crate) fn check(self) -> Result<(), &'static str> {
-        if self.is_current() { Ok(()) } else { Err(FORKED) }
+        if self.is_current() { Ok(()) } else { Err(FORKED_MESSAGE) }
     }
 }
 
-const FORKED: &str = "this process was forked off the one that opened the broker, and has neither its threads nor its lock: fork \
+const FORKED_MESSAGE: &str = "this process was forked off the one that opened the broker, and has neither its threads nor its lock: fork \
  first, and open the broker in the process that uses it";
 
 #[cfg(test)]
@@ -61,15 +61,15 @@ mod tests {
 
     #[test]
     fn forked_child_is_detected() {
-        let process = Process::current();
+        let process = ForkGuard::current();
         assert!(process.is_current() && process.check().is_ok());
-        assert_eq!(process, Process::current());
+        assert_eq!(process, ForkGuard::current());
         // SAFETY: the child only reads memory and then calls `_exit`, so it runs no other test code.
         let child = unsafe { libc::fork() };
         if child == 0 {
-            let is_told = !process.is_current() && process.check().is_err() && Process::current().is_current();
+            let is_detected = !process.is_current() && process.check().is_err() && ForkGuard::current().is_current();
             // SAFETY: `_exit` has no preconditions and never returns.
-            unsafe { libc::_exit(i32::from(is_told)) }
+            unsafe { libc::_exit(i32::from(is_detected)) }
         }
         let mut status = 0;
         // SAFETY: `status` is a valid location for the one integer that the call writes.

@@ -17,11 +17,11 @@ use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
 use super::barrier::barrier_sync;
 use super::cache_identity::{mount, whereabouts};
-use super::direct_read::{DIRECT, DeviceWindow};
-use super::held_directory::{HeldDirectory, Place, open_dir};
-use super::write_map::{Window, keeps_blocks};
+use super::direct_read::{DIRECT, DirectReader};
+use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
+use super::write_map::{WriteMap, overwrites_in_place};
 #[cfg(target_os = "linux")]
-use super::{mapping::begin_sync, page_cache};
+use super::{mapping::start_writeback, page_cache};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::sys::file::full_io::{read_full, write_full};
 use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
@@ -34,13 +34,13 @@ use crate::types::{FilePos, ReadMode, Timestamp};
 pub(crate) struct RealDisk {
     syncer: SyncMany,
     read_mode: ReadMode,
-    /// The data directory, once it is [pinned](Disk::hold).
-    held: OnceLock<Arc<HeldDirectory>>,
+    /// The data directory, once it is [pinned](Disk::pin_directory).
+    data_dir: OnceLock<Arc<PinnedDirectory>>,
 }
 
 impl RealDisk {
     /// Creates the disk. With [`ReadMode::Pread`], no file is ever mapped.
-    pub(crate) fn reading(read_mode: ReadMode) -> Self {
+    pub(crate) fn with_read_mode(read_mode: ReadMode) -> Self {
         RealDisk { read_mode, ..RealDisk::default() }
     }
 
@@ -53,57 +53,57 @@ impl RealDisk {
     }
 
     /// Resolves `path` relative to the pinned data directory if it lies inside it.
-    fn find<'a>(&'a self, path: &'a Path) -> io::Result<Place<'a>> {
-        let held = self.held.get().map_or(Ok(None), |held| held.find(path))?;
-        Ok(held.unwrap_or_else(|| Place::anywhere(path)))
+    fn resolve<'a>(&'a self, path: &'a Path) -> io::Result<ResolvedPath<'a>> {
+        let data_dir = self.data_dir.get().map_or(Ok(None), |data_dir| data_dir.resolve(path))?;
+        Ok(data_dir.unwrap_or_else(|| ResolvedPath::outside(path)))
     }
 
-    /// Like [`find`](RealDisk::find), but also checks ownership of the data directory. Used before changing a directory
+    /// Like [`resolve`](RealDisk::resolve), but also checks ownership of the data directory. Used before changing a directory
     /// entry.
-    fn find_to_change<'a>(&'a self, path: &'a Path) -> io::Result<Place<'a>> {
-        let place = self.find(path)?;
-        if !place.is_anywhere() {
-            self.confirm()?;
+    fn resolve_for_change<'a>(&'a self, path: &'a Path) -> io::Result<ResolvedPath<'a>> {
+        let resolved = self.resolve(path)?;
+        if !resolved.is_outside() {
+            self.check_ownership()?;
         }
-        Ok(place)
+        Ok(resolved)
     }
 
     fn open_dir(&self, dir: &Path) -> io::Result<File> {
-        let held = self.held.get().map_or(Ok(None), |held| held.open_dir(dir))?;
-        held.map_or_else(|| open_dir(CWD, dir), Ok)
+        let data_dir = self.data_dir.get().map_or(Ok(None), |data_dir| data_dir.open_dir(dir))?;
+        data_dir.map_or_else(|| open_dir(CWD, dir), Ok)
     }
 }
 
 impl Disk for RealDisk {
-    fn hold(&self, dir: &Arc<HeldDirectory>) {
-        let _ = self.held.set(Arc::clone(dir)); // a disk serves only one broker
+    fn pin_directory(&self, dir: &Arc<PinnedDirectory>) {
+        let _ = self.data_dir.set(Arc::clone(dir)); // a disk serves only one broker
     }
 
-    fn confirm(&self) -> io::Result<()> {
-        self.held.get().map_or(Ok(()), |held| held.confirm())
+    fn check_ownership(&self) -> io::Result<()> {
+        self.data_dir.get().map_or(Ok(()), |data_dir| data_dir.check_ownership())
     }
 
-    fn whereabouts(&self, path: &Path) -> Option<String> {
-        let place = self.find(path).ok()?;
-        whereabouts(place.dir(), place.name)
+    fn cache_identity(&self, path: &Path) -> Option<String> {
+        let resolved = self.resolve(path).ok()?;
+        whereabouts(resolved.dir(), resolved.name)
     }
 
     fn is_on_mount_of_parent(&self, dir: &Path) -> bool {
-        let mount = |path: &Path| self.find(path).ok().and_then(|place| mount(place.dir(), place.name));
+        let mount = |path: &Path| self.resolve(path).ok().and_then(|resolved| mount(resolved.dir(), resolved.name));
         mount(dir).is_some_and(|found| dir.parent().and_then(mount) == Some(found))
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        let place = self.find_to_change(dir)?;
-        if place.is_anywhere() {
+        let resolved = self.resolve_for_change(dir)?;
+        if resolved.is_outside() {
             return fs::create_dir_all(dir);
         }
-        match mkdirat(place.dir(), place.name, Mode::from_raw_mode(0o777)) {
+        match mkdirat(resolved.dir(), resolved.name, Mode::from_raw_mode(0o777)) {
             Err(Errno::EXIST) => return self.open_dir(dir).map(drop),
-            made => made?,
+            created => created?,
         }
-        if let Some(held) = self.held.get() {
-            held.note_made(dir);
+        if let Some(data_dir) = self.data_dir.get() {
+            data_dir.on_dir_created(dir);
         }
         Ok(())
     }
@@ -131,9 +131,9 @@ impl Disk for RealDisk {
     }
 
     fn entry(&self, path: &Path) -> io::Result<DiskEntry> {
-        let place = self.find(path)?;
+        let resolved = self.resolve(path)?;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(DiskEntry { name, ..entry(place.dir(), place.name)? })
+        Ok(DiskEntry { name, ..entry(resolved.dir(), resolved.name)? })
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
@@ -141,49 +141,49 @@ impl Disk for RealDisk {
             OpenMode::Read => OFlags::RDONLY,
             OpenMode::Write => OFlags::RDWR,
             OpenMode::Create => OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC,
-            OpenMode::Device => OFlags::RDONLY | DIRECT,
+            OpenMode::Direct => OFlags::RDONLY | DIRECT,
         };
-        let place = if mode == OpenMode::Create { self.find_to_change(path)? } else { self.find(path)? };
-        let open = || openat(place.dir(), place.name, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
+        let resolved = if mode == OpenMode::Create { self.resolve_for_change(path)? } else { self.resolve(path)? };
+        let open = || openat(resolved.dir(), resolved.name, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
         let file = File::from(retry_on_intr(open)?);
-        let held = self.held.get().filter(|_| !place.is_anywhere()).map(Arc::clone);
-        let device = (mode == OpenMode::Device).then(Mutex::default);
+        let data_dir = self.data_dir.get().filter(|_| !resolved.is_outside()).map(Arc::clone);
+        let device = (mode == OpenMode::Direct).then(Mutex::default);
         let sync_file = self.syncer.sync_file;
-        Ok(Arc::new(RealFile { file, read_mode: self.read_mode, sync_file, held, device }))
+        Ok(Arc::new(RealFile { file, read_mode: self.read_mode, sync_file, data_dir, direct_reader: device }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (old, new) = (self.find_to_change(from)?, self.find_to_change(to)?);
+        let (old, new) = (self.resolve_for_change(from)?, self.resolve_for_change(to)?);
         let rename = || Ok(renameat(old.dir(), old.name, new.dir(), new.name)?);
-        self.held.get().map_or_else(rename, |held| held.take_away(from, rename))
+        self.data_dir.get().map_or_else(rename, |data_dir| data_dir.rename_or_remove(from, rename))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let place = self.find_to_change(path)?;
-        Ok(unlinkat(place.dir(), place.name, AtFlags::empty())?)
+        let resolved = self.resolve_for_change(path)?;
+        Ok(unlinkat(resolved.dir(), resolved.name, AtFlags::empty())?)
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        let place = self.find_to_change(dir)?;
-        if place.is_anywhere() {
+        let resolved = self.resolve_for_change(dir)?;
+        if resolved.is_outside() {
             return fs::remove_dir_all(dir);
         }
-        let remove = || remove_all(place.dir(), place.name);
-        self.held.get().map_or_else(remove, |held| held.take_away(dir, remove))
+        let remove = || remove_all(resolved.dir(), resolved.name);
+        self.data_dir.get().map_or_else(remove, |data_dir| data_dir.rename_or_remove(dir, remove))
     }
 
     fn hard_link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        let (file, name) = (self.find(file)?, self.find_to_change(name)?);
+        let (file, name) = (self.resolve(file)?, self.resolve_for_change(name)?);
         Ok(linkat(file.dir(), file.name, name.dir(), name.name, AtFlags::empty())?)
     }
 
     fn sync_together(&self, files: &[&dyn DiskFile], _point: SyncPoint) -> Vec<io::Result<()>> {
-        let refuse = |error: io::Error| files.iter().map(|_| Err(io::Error::other(error.to_string()))).collect();
-        if let Err(error) = self.held.get().map_or(Ok(()), |held| held.check()) {
-            return refuse(error);
+        let fail_all = |error: io::Error| files.iter().map(|_| Err(io::Error::other(error.to_string()))).collect();
+        if let Err(error) = self.data_dir.get().map_or(Ok(()), |data_dir| data_dir.check()) {
+            return fail_all(error);
         }
         let results = self.syncer.sync(&files.iter().map(|file| file.as_file()).collect::<Vec<_>>());
-        self.confirm().map_or_else(refuse, |()| results)
+        self.check_ownership().map_or_else(fail_all, |()| results)
     }
 
     fn sync_method(&self) -> Option<(SyncMethod, Option<&io::Error>)> {
@@ -225,13 +225,13 @@ fn entry(dir: BorrowedFd<'_>, name: &Path) -> io::Result<DiskEntry> {
 
 /// Removes a file, or a directory recursively. Symbolic links are removed, not followed.
 fn remove_all(start: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
-    let refused = match unlinkat(start, name, AtFlags::empty()) {
-        Err(refused @ (Errno::ISDIR | Errno::PERM)) => refused, // POSIX specifies EPERM for a directory
+    let unlink_error = match unlinkat(start, name, AtFlags::empty()) {
+        Err(unlink_error @ (Errno::ISDIR | Errno::PERM)) => unlink_error, // POSIX specifies EPERM for a directory
         removed => return Ok(removed?),
     };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let opened = retry_on_intr(|| openat(start, name, flags, Mode::empty()));
-    let dir = File::from(opened.map_err(|error| if error == Errno::NOTDIR { refused } else { error })?);
+    let dir = File::from(opened.map_err(|error| if error == Errno::NOTDIR { unlink_error } else { error })?);
     for inner in names(&dir)? {
         match remove_all(dir.as_fd(), Path::new(&inner)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {} // removed concurrently
@@ -248,16 +248,16 @@ struct RealFile {
     /// The function that syncs the file.
     sync_file: SyncFile,
     /// The pinned data directory, if the file is inside it.
-    held: Option<Arc<HeldDirectory>>,
+    data_dir: Option<Arc<PinnedDirectory>>,
     /// The read buffer, if the file was opened for direct reads.
-    device: Option<Mutex<DeviceWindow>>,
+    direct_reader: Option<Mutex<DirectReader>>,
 }
 
 impl RealFile {
     /// Fails if ownership of the data directory was lost, or if the caller is a forked child.
     #[inline]
     fn check(&self) -> io::Result<()> {
-        self.held.as_ref().map_or(Ok(()), |held| held.check())
+        self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.check())
     }
 }
 
@@ -277,7 +277,7 @@ impl DiskFile for RealFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
-        if let Some(window) = &self.device {
+        if let Some(window) = &self.direct_reader {
             return window.lock().read(&self.file, buffer, pos);
         }
         read_full(buffer, pos, |rest, pos| self.file.read_at(rest, pos))
@@ -293,12 +293,12 @@ impl DiskFile for RealFile {
     #[cfg(target_os = "linux")]
     fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
         use super::super::disk::ZEROS;
-        use crate::sys::file::full_io::ask_again;
+        use crate::sys::file::full_io::check_retryable;
         use std::io::IoSlice;
 
         self.check()?;
         let pieces = [IoSlice::new(&ZEROS); 4];
-        let (mut pos, mut refused) = (range.start, 0);
+        let (mut pos, mut retries) = (range.start, 0);
         while pos < range.end {
             let left = usize::try_from(range.end - pos).unwrap_or(usize::MAX);
             let written = match pieces.get(..left / ZEROS.len()) {
@@ -307,8 +307,8 @@ impl DiskFile for RealFile {
             };
             match written {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => (pos, refused) = (pos + count as u64, 0),
-                Err(error) => ask_again(error, &mut refused)?,
+                Ok(count) => (pos, retries) = (pos + count as u64, 0),
+                Err(error) => check_retryable(error, &mut retries)?,
             }
         }
         Ok(())
@@ -317,12 +317,12 @@ impl DiskFile for RealFile {
     fn sync(&self, _point: SyncPoint) -> io::Result<()> {
         self.check()?;
         (self.sync_file)(&self.file)?;
-        self.held.as_ref().map_or(Ok(()), |held| held.confirm())
+        self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.check_ownership())
     }
 
     #[cfg(target_os = "linux")]
-    fn begin_sync(&self, range: Range<u64>) {
-        begin_sync(&self.file, range);
+    fn start_writeback(&self, range: Range<u64>) {
+        start_writeback(&self.file, range);
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -373,13 +373,13 @@ impl DiskFile for RealFile {
         Ok(false)
     }
 
-    fn has_windows(&self) -> bool {
-        self.read_mode == ReadMode::Mmap && keeps_blocks(&self.file)
+    fn supports_write_maps(&self) -> bool {
+        self.read_mode == ReadMode::Mmap && overwrites_in_place(&self.file)
     }
 
-    fn window(&self, range: Range<FilePos>) -> io::Result<Window> {
+    fn map_for_writing(&self, range: Range<FilePos>) -> io::Result<WriteMap> {
         self.check()?;
-        Window::open(&self.file, range, self.held.as_ref())
+        WriteMap::open(&self.file, range, self.data_dir.as_ref())
     }
 
     #[cfg(target_os = "linux")]

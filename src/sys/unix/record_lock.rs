@@ -11,11 +11,11 @@ use super::super::lock::LockFailure;
 pub(super) fn lock_records(file: &File) -> Result<(), LockFailure> {
     use std::io;
 
-    match call(file, libc::F_OFD_SETLK, libc::F_WRLCK) {
+    match fcntl_lock(file, libc::F_OFD_SETLK, libc::F_WRLCK) {
         Ok(_) => Ok(()),
         Err(error) => match error.raw_os_error() {
             Some(libc::EAGAIN | libc::EACCES) => {
-                let holder = call(file, libc::F_OFD_GETLK, libc::F_WRLCK).ok();
+                let holder = fcntl_lock(file, libc::F_OFD_GETLK, libc::F_WRLCK).ok();
                 Err(LockFailure::Held(holder.and_then(|lock| u32::try_from(lock.l_pid).ok()).filter(|pid| *pid > 0)))
             }
             Some(libc::EINVAL | libc::ENOSYS | libc::EOPNOTSUPP | libc::ENOLCK) => Ok(()),
@@ -32,11 +32,11 @@ pub(super) fn lock_records(_file: &File) -> Result<(), LockFailure> {
 /// Releases the record lock explicitly, even if a child that is being spawned holds a copy of the descriptor.
 pub(super) fn unlock_records(_file: &File) {
     #[cfg(target_os = "linux")]
-    let _ = call(_file, libc::F_OFD_SETLK, libc::F_UNLCK);
+    let _ = fcntl_lock(_file, libc::F_OFD_SETLK, libc::F_UNLCK);
 }
 
 #[cfg(target_os = "linux")]
-fn call(file: &File, command: libc::c_int, kind: libc::c_int) -> std::io::Result<libc::flock> {
+fn fcntl_lock(file: &File, command: libc::c_int, kind: libc::c_int) -> std::io::Result<libc::flock> {
     use std::os::fd::AsRawFd;
 
     // SAFETY: `flock` has only integer fields, so all zeros is a valid value. A start and length of zero select the

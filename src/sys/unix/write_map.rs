@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use memmap2::{MmapMut, MmapOptions};
 
-use super::held_directory::HeldDirectory;
-use super::map_count::MapCount;
+use super::held_directory::PinnedDirectory;
+use super::map_count::MapPermit;
 use crate::sync::Arc;
 use crate::types::FilePos;
 
@@ -18,18 +18,22 @@ use crate::types::FilePos;
 /// call. A sync then writes back whole page cache folios, so the map is unsuitable for files that are synced after
 /// every record.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct WriteMap {
     map: MmapMut,
-    from: FilePos,
+    start: FilePos,
     /// The pinned data directory. Writes are rejected once its ownership is lost.
-    held: Option<Arc<HeldDirectory>>,
-    _count: MapCount,
+    data_dir: Option<Arc<PinnedDirectory>>,
+    _permit: MapPermit,
 }
 
-impl Window {
-    /// Maps `range` of `file` and prefaults its pages. [`keeps_blocks`] must be true for the file.
-    pub(super) fn open(file: &File, range: Range<FilePos>, held: Option<&Arc<HeldDirectory>>) -> io::Result<Self> {
-        let count = MapCount::take(range.len()).ok_or(io::ErrorKind::OutOfMemory)?;
+impl WriteMap {
+    /// Maps `range` of `file` and prefaults its pages. [`overwrites_in_place`] must be true for the file.
+    pub(super) fn open(
+        file: &File,
+        range: Range<FilePos>,
+        data_dir: Option<&Arc<PinnedDirectory>>,
+    ) -> io::Result<Self> {
+        let count = MapPermit::take(range.len()).ok_or(io::ErrorKind::OutOfMemory)?;
         let mut options = MmapOptions::new();
         options.offset(u64::from(range.start)).len(range.len());
         // SAFETY: `slice_mut` is the only access to the map, and only the file's single appender uses it. It writes
@@ -42,24 +46,24 @@ impl Window {
             Err(error) if error.kind() != io::ErrorKind::InvalidInput => return Err(error), // InvalidInput: before Linux 5.14
             _ => {}
         }
-        Ok(Window { map, from: range.start, held: held.cloned(), _count: count })
+        Ok(WriteMap { map, start: range.start, data_dir: data_dir.cloned(), _permit: count })
     }
 
     /// Returns the `len` bytes at file position `pos` for the appender to fill. Returns `None` if they are not all
     /// mapped, or if the data directory may no longer be changed.
     #[inline]
-    pub(crate) fn at(&mut self, pos: FilePos, len: usize) -> Option<&mut [u8]> {
-        if self.held.as_ref().is_some_and(|held| held.check().is_err()) {
+    pub(crate) fn slice_mut(&mut self, pos: FilePos, len: usize) -> Option<&mut [u8]> {
+        if self.data_dir.as_ref().is_some_and(|data_dir| data_dir.check().is_err()) {
             return None;
         }
-        let from = pos.checked_sub(self.from)? as usize;
-        self.map.get_mut(from..from.checked_add(len)?)
+        let start = pos.checked_sub(self.start)? as usize;
+        self.map.get_mut(start..start.checked_add(len)?)
     }
 }
 
 /// Returns whether the file system overwrites blocks in place, so that a mapped write never needs new disk space. A
 /// copy-on-write file system can need new blocks, for example if the file was reflinked after it was opened.
-pub(super) fn keeps_blocks(file: &File) -> bool {
+pub(super) fn overwrites_in_place(file: &File) -> bool {
     #[cfg(target_os = "linux")]
     {
         const EXT: i64 = 0xef53;

@@ -7,15 +7,15 @@ use crate::sync::{Condvar, Mutex};
 /// An interruptible sleep for a background thread. It ends early when a segment is sealed, on an interrupt, or at
 /// shutdown.
 #[derive(Debug, Default)]
-pub(crate) struct Alarm {
-    state: Mutex<AlarmState>,
+pub(crate) struct CleanerSignal {
+    state: Mutex<CleanerSignalState>,
     changed: Condvar,
 }
 
 /// The reason why a throttling pause ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pause {
-    Over,
+pub(crate) enum PauseOutcome {
+    Elapsed,
     /// The running compaction should check whether it has been cancelled.
     Interrupted,
     /// The broker is shutting down.
@@ -23,17 +23,17 @@ pub(crate) enum Pause {
 }
 
 #[derive(Debug, Default)]
-struct AlarmState {
+struct CleanerSignalState {
     stopped: bool,
-    /// Whether a compacted log has sealed a segment since the last call to [`Alarm::take_sealed`].
+    /// Whether a compacted log has sealed a segment since the last call to [`CleanerSignal::take_sealed`].
     sealed: bool,
     /// Whether the current pause, or the next one, should end immediately.
     interrupted: bool,
 }
 
-impl Alarm {
+impl CleanerSignal {
     /// Wakes the cleaner because a compacted log has sealed a segment.
-    pub(in crate::topic) fn note_sealed(&self) {
+    pub(in crate::topic) fn notify_sealed(&self) {
         self.state.lock().sealed = true;
         self.changed.notify_all();
     }
@@ -45,28 +45,28 @@ impl Alarm {
 
     /// Sleeps until `deadline`, or indefinitely if it is `None`, but wakes early when a segment is sealed. Returns
     /// false at shutdown.
-    pub(crate) fn sleep_until(&self, at: Option<Instant>) -> bool {
+    pub(crate) fn sleep_until(&self, deadline: Option<Instant>) -> bool {
         let mut state = self.state.lock();
         if !state.stopped && !state.sealed {
-            match at {
-                Some(at) => _ = self.changed.wait_until(&mut state, at),
+            match deadline {
+                Some(deadline) => _ = self.changed.wait_until(&mut state, deadline),
                 None => self.changed.wait(&mut state),
             }
         }
         !state.stopped
     }
 
-    /// Pauses until `deadline`, or not at all if it is `None`. Only an [interrupt](Alarm::interrupt) or shutdown ends
+    /// Pauses until `deadline`, or not at all if it is `None`. Only an [interrupt](CleanerSignal::interrupt) or shutdown ends
     /// the pause early.
-    pub(crate) fn pause_until(&self, at: Option<Instant>) -> Pause {
+    pub(crate) fn pause_until(&self, deadline: Option<Instant>) -> PauseOutcome {
         let mut state = self.state.lock();
-        if let Some(at) = at {
-            self.changed.wait_while_until(&mut state, |state| !state.stopped && !state.interrupted, at);
+        if let Some(deadline) = deadline {
+            self.changed.wait_while_until(&mut state, |state| !state.stopped && !state.interrupted, deadline);
         }
         match (state.stopped, std::mem::take(&mut state.interrupted)) {
-            (true, _) => Pause::Stopped,
-            (false, true) => Pause::Interrupted,
-            (false, false) => Pause::Over,
+            (true, _) => PauseOutcome::Stopped,
+            (false, true) => PauseOutcome::Interrupted,
+            (false, false) => PauseOutcome::Elapsed,
         }
     }
 

@@ -12,7 +12,7 @@
 //! crc32=b1e3e9f2
 //! ```
 //!
-//! Each [jump in probation](super::clock_jump) has a `jump` line with the fields of [`Jump`]. `jumped-ms` and
+//! Each [jump in probation](super::clock_jump) has a `jump` line with the fields of [`ClockJump`]. `jumped-ms` and
 //! `believed-ms` repeat the latest jump for earlier releases, which write only those keys. A missing file means that no
 //! jump is known.
 
@@ -20,11 +20,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::clock_jump::{Clocks, Jump, Watched};
+use super::clock_jump::{ClockHistory, ClockJump, ClockReading};
 use crate::log::DamagedFile;
 use crate::sync::Arc;
-use crate::sys::{Disk, OpenMode, SyncPoint, damage_of};
-use crate::topic::directory::file_names::{CLOCKS, CLOCKS_BESIDE};
+use crate::sys::{Disk, OpenMode, SyncPoint, describe_damage};
+use crate::topic::directory::file_names::{WALL_CLOCK_FILE, WALL_CLOCK_TEMP};
 use crate::topic::directory::small_file::read_text;
 
 /// Reads and writes the `wall-clock` file of a data directory.
@@ -44,56 +44,65 @@ impl ClockFile {
 
     /// Loads the previous process's state, adjusted to `now` after a reboot. Returns `None` if the file cannot be read,
     /// and `Some(Err(_))` if it is corrupt.
-    pub(in crate::topic) fn load(&self, now: Clocks) -> Option<Result<Watched, DamagedFile>> {
-        let path = self.dir.join(CLOCKS);
+    pub(in crate::topic) fn load(&self, now: ClockReading) -> Option<Result<ClockHistory, DamagedFile>> {
+        let path = self.dir.join(WALL_CLOCK_FILE);
         let text = read_text(&*self.disk, &path).ok()?;
-        let damaged =
-            || DamagedFile::new(path, format!("{}: rewritten", damage_of(&*self.disk, &self.dir.join(CLOCKS))));
-        Some(self.understand(&text, now).ok_or_else(damaged))
+        let damaged = || {
+            DamagedFile::new(
+                path,
+                format!("{}: rewritten", describe_damage(&*self.disk, &self.dir.join(WALL_CLOCK_FILE))),
+            )
+        };
+        Some(self.parse(&text, now).ok_or_else(damaged))
     }
 
-    fn understand(&self, text: &str, now: Clocks) -> Option<Watched> {
+    fn parse(&self, text: &str, now: ClockReading) -> Option<ClockHistory> {
         let (body, crc) = text.rsplit_once("crc32=")?;
         if crc.trim_end() != format!("{:08x}", crc32fast::hash(body.as_bytes())) {
             return None;
         }
         let value = |key: &str| body.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         let uptime = |key| Some(Duration::from_millis(value(key)?.parse().ok()?));
-        let last = Clocks { wall: value("wall-ms")?.parse().ok()?, uptime: uptime("uptime-ms")? };
+        let last = ClockReading { wall: value("wall-ms")?.parse().ok()?, uptime: uptime("uptime-ms")? };
         let lines = body.lines().filter_map(|line| line.strip_prefix("jump="));
         let mut jumps = lines.map(parse_jump).collect::<Option<Vec<_>>>()?;
         if jumps.is_empty() {
             let latest = value("jumped-ms").and_then(|at| at.parse().ok()).zip(uptime("believed-ms"));
-            jumps.extend(latest.map(|(at, believed)| Jump { before: 0, at, believed, renews_commits: true }));
+            jumps.extend(latest.map(|(at, trusted_at)| ClockJump {
+                before: 0,
+                at,
+                trusted_at,
+                restarts_offset_retention: true,
+            }));
         }
-        let watched = Watched { last, jumps, last_forward: value("forward-ms").and_then(|at| at.parse().ok()) };
+        let history = ClockHistory { last, jumps, last_forward: value("forward-ms").and_then(|at| at.parse().ok()) };
         let is_same_boot = self.boot.is_some() && value("boot") == self.boot.as_deref();
-        Some(if is_same_boot { watched } else { watched.after_reboot(now) })
+        Some(if is_same_boot { history } else { history.after_reboot(now) })
     }
 
     /// Replaces the file, durably if `is_synced` is set. A failure is only logged.
-    pub(in crate::topic) fn store(&self, Watched { last, jumps, last_forward }: &Watched, is_synced: bool) {
+    pub(in crate::topic) fn store(&self, ClockHistory { last, jumps, last_forward }: &ClockHistory, is_synced: bool) {
         let boot = self.boot.as_deref().unwrap_or_default();
         let mut text =
             format!("version=1\nboot={boot}\nwall-ms={}\nuptime-ms={}\n", last.wall, last.uptime.as_millis());
-        if let Some(Jump { at, believed, .. }) = jumps.last() {
-            text += &format!("jumped-ms={at}\nbelieved-ms={}\n", believed.as_millis());
+        if let Some(ClockJump { at, trusted_at, .. }) = jumps.last() {
+            text += &format!("jumped-ms={at}\nbelieved-ms={}\n", trusted_at.as_millis());
         }
-        for Jump { before, at, believed, renews_commits } in jumps {
-            text += &format!("jump={before},{at},{},{renews_commits}\n", believed.as_millis());
+        for ClockJump { before, at, trusted_at, restarts_offset_retention: renews_commits } in jumps {
+            text += &format!("jump={before},{at},{},{renews_commits}\n", trusted_at.as_millis());
         }
         if let Some(at) = last_forward {
             text += &format!("forward-ms={at}\n");
         }
         text += &format!("crc32={:08x}\n", crc32fast::hash(text.as_bytes()));
         let store = || -> io::Result<()> {
-            let beside = self.dir.join(CLOCKS_BESIDE);
-            let file = self.disk.open(&beside, OpenMode::Create)?;
+            let temp_path = self.dir.join(WALL_CLOCK_TEMP);
+            let file = self.disk.open(&temp_path, OpenMode::Create)?;
             file.write_at(text.as_bytes(), 0)?;
             if is_synced {
                 file.sync(SyncPoint::Clocks)?;
             }
-            self.disk.rename(&beside, &self.dir.join(CLOCKS))?;
+            self.disk.rename(&temp_path, &self.dir.join(WALL_CLOCK_FILE))?;
             if is_synced { self.disk.sync_dir(&self.dir, SyncPoint::ClocksName) } else { Ok(()) }
         };
         if let Err(error) = store() {
@@ -104,12 +113,12 @@ impl ClockFile {
     }
 }
 
-fn parse_jump(line: &str) -> Option<Jump> {
+fn parse_jump(line: &str) -> Option<ClockJump> {
     let mut fields = line.split(',');
-    Some(Jump {
+    Some(ClockJump {
         before: fields.next()?.parse().ok()?,
         at: fields.next()?.parse().ok()?,
-        believed: Duration::from_millis(fields.next()?.parse().ok()?),
-        renews_commits: fields.next()?.parse().ok()?,
+        trusted_at: Duration::from_millis(fields.next()?.parse().ok()?),
+        restarts_offset_retention: fields.next()?.parse().ok()?,
     })
 }

@@ -24,16 +24,16 @@ use crate::types::Timestamp;
 
 /// Detects jumps of the wall clock by comparing it with the uptime, which cannot be set.
 #[derive(Debug)]
-pub(in crate::topic) struct ClockWatch {
-    watched: Mutex<Watched>,
+pub(in crate::topic) struct ClockJumpDetector {
+    history: Mutex<ClockHistory>,
     file: ClockFile,
 }
 
 #[derive(Clone, Debug)]
-pub(in crate::topic) struct Watched {
-    pub(in crate::topic) last: Clocks,
+pub(in crate::topic) struct ClockHistory {
+    pub(in crate::topic) last: ClockReading,
     /// The jumps that are in probation, oldest first.
-    pub(in crate::topic) jumps: Vec<Jump>,
+    pub(in crate::topic) jumps: Vec<ClockJump>,
     /// The wall time after the latest forward jump, even if its probation has ended.
     pub(in crate::topic) last_forward: Option<Timestamp>,
 }
@@ -43,48 +43,48 @@ pub(in crate::topic) struct Watched {
 pub(in crate::topic) struct ClockState {
     /// The time at which ages are measured. It is never later than the wall clock.
     pub(in crate::topic) expiry_time: Timestamp,
-    /// The wall time of the latest jump in probation that [restarts offset retention](Jump::renews_commits).
-    pub(in crate::topic) renewal: Option<Timestamp>,
+    /// The wall time of the latest jump in probation that [restarts offset retention](ClockJump::restarts_offset_retention).
+    pub(in crate::topic) offset_retention_restart: Option<Timestamp>,
 }
 
 /// A simultaneous reading of the wall clock and the uptime.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::topic) struct Clocks {
+pub(in crate::topic) struct ClockReading {
     pub(in crate::topic) wall: Timestamp,
     pub(in crate::topic) uptime: Duration,
 }
 
 /// A detected jump of the wall clock.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::topic) struct Jump {
+pub(in crate::topic) struct ClockJump {
     /// The time that the wall clock would have shown without the jump.
     pub(in crate::topic) before: Timestamp,
     /// The wall time at which the jump was detected.
     pub(in crate::topic) at: Timestamp,
     /// The uptime at which the probation ends and the new time is trusted.
-    pub(in crate::topic) believed: Duration,
+    pub(in crate::topic) trusted_at: Duration,
     /// Whether the retention of committed offsets restarts. That holds for forward jumps, except for recurring pauses of the
     /// machine: offsets would never expire if each of those restarted it.
-    pub(in crate::topic) renews_commits: bool,
+    pub(in crate::topic) restarts_offset_retention: bool,
 }
 
-impl Clocks {
-    fn of(clock: &dyn Clock) -> Self {
-        Clocks { wall: clock.now(), uptime: clock.uptime() }
+impl ClockReading {
+    fn read(clock: &dyn Clock) -> Self {
+        ClockReading { wall: clock.now(), uptime: clock.uptime() }
     }
 }
 
-impl Watched {
-    fn new(now: Clocks) -> Self {
-        Watched { last: now, jumps: Vec::new(), last_forward: None }
+impl ClockHistory {
+    fn new(now: ClockReading) -> Self {
+        ClockHistory { last: now, jumps: Vec::new(), last_forward: None }
     }
 
     /// Compares the clocks with the previous reading. Returns whether the wall clock has jumped.
-    fn update(&mut self, now: Clocks) -> bool {
+    fn update(&mut self, now: ClockReading) -> bool {
         let last = std::mem::replace(&mut self.last, now);
-        let on_trial = self.jumps.len();
-        self.jumps.retain(|jump| now.uptime < jump.believed);
-        if self.jumps.len() < on_trial {
+        let in_probation = self.jumps.len();
+        self.jumps.retain(|jump| now.uptime < jump.trusted_at);
+        if self.jumps.len() < in_probation {
             tracing::info!("a day has passed since the wall clock jumped: that jump now counts as elapsed time");
         }
         let passed = i64::try_from(now.uptime.saturating_sub(last.uptime).as_millis()).unwrap_or(i64::MAX);
@@ -95,16 +95,17 @@ impl Watched {
         }
         tracing::warn!(seconds = distance / 1000, "the wall clock has jumped: expiry by age is paused for a day");
         let is_recurring = self.last_forward.is_some_and(|last| before.abs_diff(last) <= RECURRENCE_MS);
-        let renews_commits = 0 < distance && !(is_recurring && distance <= PAUSE_MAX_MS);
+        let restarts_offset_retention = 0 < distance && !(is_recurring && distance <= PAUSE_MAX_MS);
         if 0 < distance {
             self.last_forward = Some(now.wall);
         }
-        let mut jump = Jump { before, at: now.wall, believed: now.uptime + TRIAL, renews_commits };
+        let mut jump =
+            ClockJump { before, at: now.wall, trusted_at: now.uptime + PROBATION, restarts_offset_retention };
         if JUMPS_MAX <= self.jumps.len()
             && let Some(merged) = self.jumps.pop()
         {
             jump.before = jump.before.min(merged.before);
-            jump.renews_commits |= merged.renews_commits;
+            jump.restarts_offset_retention |= merged.restarts_offset_retention;
         }
         self.jumps.push(jump);
         true
@@ -113,48 +114,52 @@ impl Watched {
     fn state(&self) -> ClockState {
         ClockState {
             expiry_time: self.jumps.iter().map(|jump| jump.before).fold(self.last.wall, Timestamp::min),
-            renewal: self.jumps.iter().rfind(|jump| jump.renews_commits).map(|jump| jump.at),
+            offset_retention_restart: self
+                .jumps
+                .iter()
+                .rfind(|jump| jump.restarts_offset_retention)
+                .map(|jump| jump.at),
         }
     }
 
     /// Converts the ends of the probations to the uptime of a new boot. The remaining time can only be derived from the
     /// wall clock.
-    pub(super) fn after_reboot(self, now: Clocks) -> Self {
-        let remaining = |jump: Jump| {
-            let stood = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jump.at)).unwrap_or(0));
+    pub(super) fn after_reboot(self, now: ClockReading) -> Self {
+        let remaining = |jump: ClockJump| {
+            let elapsed = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jump.at)).unwrap_or(0));
             let at = jump.at.min(now.wall); // a probation that starts in the future would never end
-            Some(Jump { at, believed: now.uptime + TRIAL.checked_sub(stood)?, ..jump })
+            Some(ClockJump { at, trusted_at: now.uptime + PROBATION.checked_sub(elapsed)?, ..jump })
         };
-        Watched { last: now, jumps: self.jumps.into_iter().filter_map(remaining).collect(), ..self }
+        ClockHistory { last: now, jumps: self.jumps.into_iter().filter_map(remaining).collect(), ..self }
     }
 }
 
-impl ClockWatch {
+impl ClockJumpDetector {
     /// Resumes detection from the state stored in the data directory `dir`. Also returns a report if the state file is
     /// corrupt.
     pub(in crate::topic) fn open(dir: &Path, disk: &Arc<dyn Disk>, clock: &dyn Clock) -> (Self, Option<DamagedFile>) {
-        let (now, file) = (Clocks::of(clock), ClockFile::new(dir, disk, clock.boot()));
-        let (mut watched, damaged) = match file.load(now) {
+        let (now, file) = (ClockReading::read(clock), ClockFile::new(dir, disk, clock.boot_id()));
+        let (mut history, damaged) = match file.load(now) {
             Some(Ok(known)) => (known, None),
-            found => (Watched::new(now), found.and_then(Result::err)),
+            found => (ClockHistory::new(now), found.and_then(Result::err)),
         };
-        watched.update(now);
-        file.store(&watched, watched.last_forward.is_some() || !watched.jumps.is_empty()); // sync if it replaces a file that may record a jump
-        (ClockWatch { watched: Mutex::new(watched), file }, damaged)
+        history.update(now);
+        file.store(&history, history.last_forward.is_some() || !history.jumps.is_empty()); // sync if it replaces a file that may record a jump
+        (ClockJumpDetector { history: Mutex::new(history), file }, damaged)
     }
 
     /// Compares the clocks. A jump is recorded durably before this returns.
     pub(in crate::topic) fn check(&self, clock: &dyn Clock) -> ClockState {
-        let mut watched = self.watched.lock();
-        if watched.update(Clocks::of(clock)) {
-            self.file.store(&watched, true); // durable before any decision uses the new time, so the next process agrees
+        let mut history = self.history.lock();
+        if history.update(ClockReading::read(clock)) {
+            self.file.store(&history, true); // durable before any decision uses the new time, so the next process agrees
         }
-        watched.state()
+        history.state()
     }
 }
 
 /// How long a new wall time must persist, in uptime, before it is trusted.
-const TRIAL: Duration = Duration::from_secs(24 * 3600);
+const PROBATION: Duration = Duration::from_secs(24 * 3600);
 
 /// The largest step in milliseconds that counts as a routine time correction instead of a jump. Retention does not need
 /// to be accurate to the minute.
@@ -179,29 +184,29 @@ mod tests {
 
     /// A manually controlled clock: the wall time and the uptime, in milliseconds.
     #[derive(Debug, Default)]
-    struct Set(Mutex<(Timestamp, u64)>);
+    struct TestClock(Mutex<(Timestamp, u64)>);
 
-    fn watch(dir: &Path, clock: &dyn Clock) -> ClockWatch {
+    fn watch(dir: &Path, clock: &dyn Clock) -> ClockJumpDetector {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-        ClockWatch::open(dir, &disk, clock).0
+        ClockJumpDetector::open(dir, &disk, clock).0
     }
 
-    impl ClockWatch {
+    impl ClockJumpDetector {
         /// Returns the wall time of the latest jump in probation.
         fn jumped_at(&self, clock: &dyn Clock) -> Option<Timestamp> {
             self.check(clock);
-            self.watched.lock().jumps.last().map(|jump| jump.at)
+            self.history.lock().jumps.last().map(|jump| jump.at)
         }
     }
 
-    impl Set {
-        fn pass(&self, ms: u64) {
+    impl TestClock {
+        fn advance(&self, ms: u64) {
             let mut clocks = self.0.lock();
             *clocks = (clocks.0 + ms as i64, clocks.1 + ms);
         }
     }
 
-    impl Clock for Set {
+    impl Clock for TestClock {
         fn now(&self) -> Timestamp {
             self.0.lock().0
         }
@@ -214,7 +219,7 @@ mod tests {
             unreachable!("clock jump detection does not use instants")
         }
 
-        fn boot(&self) -> Option<String> {
+        fn boot_id(&self) -> Option<String> {
             Some("one".to_owned())
         }
     }
@@ -223,30 +228,30 @@ mod tests {
 
     #[test]
     fn jump_is_trusted_after_a_day_of_uptime() {
-        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         let watch = watch(dir.path(), &clock);
-        clock.pass(100 * 24 * HOUR);
+        clock.advance(100 * 24 * HOUR);
         assert_eq!(watch.jumped_at(&clock), None, "a long gap between checks is not a jump");
         for by in [1_700_000_000_000, -1_000_000_000] {
             clock.0.lock().0 += by;
             let jumped_at = clock.now();
             assert_eq!(watch.jumped_at(&clock), Some(jumped_at));
-            clock.pass(23 * HOUR);
+            clock.advance(23 * HOUR);
             assert_eq!(watch.jumped_at(&clock), Some(jumped_at));
-            clock.pass(HOUR);
+            clock.advance(HOUR);
             assert_eq!(watch.jumped_at(&clock), None);
         }
     }
 
     #[test]
     fn each_jump_gets_its_own_probation_and_small_corrections_get_none() {
-        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         let watch = watch(dir.path(), &clock);
         clock.0.lock().0 += 60_000;
         assert_eq!(watch.jumped_at(&clock), None);
         for _ in 0..3 {
             clock.0.lock().0 += 60_001;
-            clock.pass(23 * HOUR);
+            clock.advance(23 * HOUR);
             assert_eq!(watch.jumped_at(&clock), Some(clock.now()));
         }
     }
@@ -254,44 +259,50 @@ mod tests {
     #[test]
     fn expiry_time_lags_recurring_jumps_by_one_to_two_days() {
         for (awake, asleep) in [(16 * HOUR, 8 * HOUR), (HOUR / 2, HOUR / 10), (30 * HOUR, 60 * HOUR)] {
-            let mut now = Clocks { wall: 0, uptime: Duration::ZERO };
-            let (mut watched, mut history) = (Watched::new(now), vec![now]);
+            let mut now = ClockReading { wall: 0, uptime: Duration::ZERO };
+            let (mut tracked, mut history) = (ClockHistory::new(now), vec![now]);
             for _ in 0..300 {
-                now = Clocks { wall: now.wall + awake as i64, uptime: now.uptime + Duration::from_millis(awake) };
+                now = ClockReading { wall: now.wall + awake as i64, uptime: now.uptime + Duration::from_millis(awake) };
                 history.push(now);
                 now.wall += asleep as i64;
-                assert!(watched.update(now));
-                let ClockState { expiry_time, renewal } = watched.state();
-                let first_on_trial = history.iter().skip(1).find(|then| now.uptime < then.uptime + TRIAL).unwrap();
-                let two_days_ago = history.iter().rfind(|then| then.uptime + 2 * TRIAL <= now.uptime);
-                assert!(two_days_ago.map_or(0, |then| then.wall) <= expiry_time && expiry_time <= first_on_trial.wall);
+                assert!(tracked.update(now));
+                let ClockState { expiry_time, offset_retention_restart } = tracked.state();
+                let first_in_probation =
+                    history.iter().skip(1).find(|then| now.uptime < then.uptime + PROBATION).unwrap();
+                let two_days_ago = history.iter().rfind(|then| then.uptime + 2 * PROBATION <= now.uptime);
+                assert!(
+                    two_days_ago.map_or(0, |then| then.wall) <= expiry_time && expiry_time <= first_in_probation.wall
+                );
                 assert_eq!(
-                    renewal.is_some(),
-                    now.uptime < history[1].uptime + TRIAL,
+                    offset_retention_restart.is_some(),
+                    now.uptime < history[1].uptime + PROBATION,
                     "only the first jump should restart offset retention"
                 );
-                assert!(watched.jumps.len() <= JUMPS_MAX);
+                assert!(tracked.jumps.len() <= JUMPS_MAX);
             }
         }
     }
 
     #[test]
     fn jump_from_legacy_file_pauses_all_expiry() {
-        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         clock.0.lock().0 = 5000;
         let body = "version=1\nboot=one\nwall-ms=5000\nuptime-ms=0\njumped-ms=5000\nbelieved-ms=86400000\n";
         let text = format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()));
         std::fs::write(dir.path().join("wall-clock"), text).unwrap();
         for _ in 0..2 {
-            assert_eq!(watch(dir.path(), &clock).check(&clock), ClockState { expiry_time: 0, renewal: Some(5000) });
+            assert_eq!(
+                watch(dir.path(), &clock).check(&clock),
+                ClockState { expiry_time: 0, offset_retention_restart: Some(5000) }
+            );
         }
     }
 
     /// A test clock after a reboot: the underlying clock, the new boot id, and the uptime at which the reboot happened.
     #[derive(Debug)]
-    struct Rebooted<'a>(&'a Set, &'static str, Duration);
+    struct RebootedClock<'a>(&'a TestClock, &'static str, Duration);
 
-    impl Clock for Rebooted<'_> {
+    impl Clock for RebootedClock<'_> {
         fn now(&self) -> Timestamp {
             self.0.now()
         }
@@ -304,24 +315,24 @@ mod tests {
             unreachable!("clock jump detection does not use instants")
         }
 
-        fn boot(&self) -> Option<String> {
+        fn boot_id(&self) -> Option<String> {
             Some(self.1.to_owned()).filter(|boot| !boot.is_empty())
         }
     }
 
     #[test]
     fn jump_state_survives_a_process_restart() {
-        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None);
-        clock.pass(30 * 24 * HOUR);
+        clock.advance(30 * 24 * HOUR);
         assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None, "a month of downtime is not a jump");
         clock.0.lock().0 += 1_700_000_000_000; // while no process is running
         let jumped_at = clock.now();
         for passed in [0, 12, 11] {
-            clock.pass(passed * HOUR);
+            clock.advance(passed * HOUR);
             assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), Some(jumped_at), "{passed}");
         }
-        clock.pass(HOUR);
+        clock.advance(HOUR);
         assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None);
         std::fs::write(dir.path().join("wall-clock"), "version=1\nwall-ms=7\nuptime-ms=1\ncrc32=00000000\n").unwrap();
         assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None, "a corrupt file should be ignored");
@@ -330,23 +341,23 @@ mod tests {
     #[test]
     fn reboot_continues_a_probation_but_does_not_start_one() {
         for boot in ["two", ""] {
-            let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+            let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
             watch(dir.path(), &clock);
             clock.0.lock().0 += 1_700_000_000_000;
             let jumped_at = clock.now();
             watch(dir.path(), &clock);
-            let rebooted = Rebooted(&clock, boot, clock.uptime());
+            let rebooted = RebootedClock(&clock, boot, clock.uptime());
             for _ in 0..23 {
-                clock.pass(HOUR);
+                clock.advance(HOUR);
                 assert_eq!(watch(dir.path(), &rebooted).jumped_at(&rebooted), Some(jumped_at));
             }
-            clock.pass(HOUR);
+            clock.advance(HOUR);
             assert_eq!(watch(dir.path(), &rebooted).jumped_at(&rebooted), None);
         }
-        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         watch(dir.path(), &clock);
         clock.0.lock().0 += 1_700_000_000_000;
-        let rebooted = Rebooted(&clock, "two", clock.uptime());
+        let rebooted = RebootedClock(&clock, "two", clock.uptime());
         assert_eq!(
             watch(dir.path(), &rebooted).jumped_at(&rebooted),
             None,
@@ -356,45 +367,45 @@ mod tests {
 
     #[test]
     fn probation_ends_across_reboots_after_clock_is_set_back() {
-        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
-        clock.pass(1000 * 24 * HOUR);
+        let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
+        clock.advance(1000 * 24 * HOUR);
         let ahead = 900 * 24 * HOUR as i64;
         watch(dir.path(), &clock);
         clock.0.lock().0 += ahead;
         watch(dir.path(), &clock).jumped_at(&clock).unwrap();
         clock.0.lock().0 -= ahead; // while the machine is off
-        let is_believed = ["two", "three", "four"].map(|boot| {
-            let rebooted = Rebooted(&clock, boot, clock.uptime());
+        let is_trusted = ["two", "three", "four"].map(|boot| {
+            let rebooted = RebootedClock(&clock, boot, clock.uptime());
             let watch = watch(dir.path(), &rebooted);
-            clock.pass(16 * HOUR);
-            let is_believed = watch.jumped_at(&rebooted).is_none();
-            clock.pass(8 * HOUR);
-            is_believed
+            clock.advance(16 * HOUR);
+            let is_trusted = watch.jumped_at(&rebooted).is_none();
+            clock.advance(8 * HOUR);
+            is_trusted
         });
-        assert_eq!(is_believed, [false, true, true]);
+        assert_eq!(is_trusted, [false, true, true]);
     }
 
     /// Returns whether a detected jump is still known after a simulated power cut, with the sync `skipped_sync`
     /// disabled.
     #[cfg(feature = "simulation")]
-    fn survives_a_cut(off: Option<crate::sys::SyncPoint>, is_reopened: bool) -> bool {
+    fn jump_survives_power_cut(skipped_sync: Option<crate::sys::SyncPoint>, is_reopened: bool) -> bool {
         use crate::simulation::{Cut, SimulatedDisk, Survival};
 
-        let (clock, dir, after) = (Set::default(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (clock, dir, after) = (TestClock::default(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let data = dir.path().join("data");
         std::fs::create_dir(&data).unwrap();
         let disk = SimulatedDisk::new();
-        if let Some(point) = off {
+        if let Some(point) = skipped_sync {
             disk.switch_off(point);
         }
-        let seam: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (watch, _) = ClockWatch::open(&data, &seam, &clock);
+        let dyn_disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let (watch, _) = ClockJumpDetector::open(&data, &dyn_disk, &clock);
         clock.0.lock().0 += 1_700_000_000_000;
         watch.jumped_at(&clock).unwrap();
         if is_reopened {
-            ClockWatch::open(&data, &seam, &clock);
+            ClockJumpDetector::open(&data, &dyn_disk, &clock);
         }
-        let rebooted = Rebooted(&clock, "two", clock.uptime());
+        let rebooted = RebootedClock(&clock, "two", clock.uptime());
         [Survival::Nothing, Survival::Entries].into_iter().all(|survival| {
             let _ = std::fs::remove_dir_all(after.path());
             std::fs::create_dir(after.path()).unwrap();
@@ -408,10 +419,13 @@ mod tests {
     fn detected_jump_survives_a_power_cut() {
         use crate::sys::SyncPoint;
 
-        assert!(survives_a_cut(None, false) && survives_a_cut(None, true));
-        assert!(!survives_a_cut(Some(SyncPoint::Clocks), false), "omitting the file sync should lose the jump");
+        assert!(jump_survives_power_cut(None, false) && jump_survives_power_cut(None, true));
         assert!(
-            !survives_a_cut(Some(SyncPoint::ClocksName), false),
+            !jump_survives_power_cut(Some(SyncPoint::Clocks), false),
+            "omitting the file sync should lose the jump"
+        );
+        assert!(
+            !jump_survives_power_cut(Some(SyncPoint::ClocksName), false),
             "omitting the directory sync should lose the jump"
         );
     }

@@ -2,38 +2,38 @@
 
 use std::time::Instant;
 
-use super::cleaner_signal::Alarm;
-use super::sync_thread::Committer;
+use super::cleaner_signal::CleanerSignal;
+use super::sync_thread::SyncThread;
 use crate::sync::{Arc, Condvar, Mutex};
 use crate::topic::partition::Partition;
-use crate::wait::Agenda;
+use crate::wait::DueQueue;
 
 /// The work queue of the flush thread. Partitions add themselves, and the thread takes them when they are due.
 #[derive(Debug)]
 pub(crate) struct Flusher {
     state: Mutex<FlusherState>,
     changed: Condvar,
-    pub(crate) committer: Committer,
+    pub(crate) sync_thread: SyncThread,
     /// Wakes the cleaner thread when a flush seals a segment of a compacted log.
-    pub(crate) alarm: Alarm,
+    pub(crate) cleaner_signal: CleanerSignal,
 }
 
 #[derive(Debug, Default)]
 struct FlusherState {
-    due: Agenda<Due>,
+    due: DueQueue<FlushRequest>,
     stopped: bool,
 }
 
 /// A queued request to flush one partition.
 #[derive(Debug)]
-pub(crate) struct Due {
+pub(crate) struct FlushRequest {
     pub(in crate::topic) partition: Arc<Partition>,
-    pub(in crate::topic) flush: Flush,
+    pub(in crate::topic) flush: FlushUrgency,
 }
 
 /// The urgency of a flush request. A partition has at most one pending request of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::topic) enum Flush {
+pub(in crate::topic) enum FlushUrgency {
     /// Flush as soon as possible.
     Now,
     /// Flush after a delay, such as the flush interval.
@@ -46,31 +46,31 @@ impl Flusher {
         Flusher {
             state: Mutex::default(),
             changed: Condvar::new(),
-            committer: Committer::new(handles_max),
-            alarm: Alarm::default(),
+            sync_thread: SyncThread::new(handles_max),
+            cleaner_signal: CleanerSignal::default(),
         }
     }
 
     /// Schedules a flush of `partition` at `deadline`. The partition is responsible for avoiding duplicate requests.
-    pub(in crate::topic) fn request(&self, partition: &Arc<Partition>, flush: Flush, at: Instant) {
+    pub(in crate::topic) fn request(&self, partition: &Arc<Partition>, flush: FlushUrgency, deadline: Instant) {
         let mut state = self.state.lock();
         if state.stopped {
             return; // the thread has stopped, so the entry would never be removed
         }
-        let is_next = state.due.add(at, Due { partition: Arc::clone(partition), flush });
+        let is_earliest = state.due.add(deadline, FlushRequest { partition: Arc::clone(partition), flush });
         drop(state);
-        if is_next {
+        if is_earliest {
             self.changed.notify_one();
         }
     }
 
     /// Drops the requests of deleted partitions, so that the queue does not keep them alive.
-    pub(in crate::topic) fn forget_deleted(&self) {
+    pub(in crate::topic) fn remove_deleted(&self) {
         self.state.lock().due.retain(|due| due.partition.check_exists().is_ok());
     }
 
     /// Blocks until requests are due, and returns them. Returns `None` after [`stop`](Flusher::stop).
-    pub(crate) fn next(&self, now: impl Fn() -> Instant) -> Option<Vec<Due>> {
+    pub(crate) fn next(&self, now: impl Fn() -> Instant) -> Option<Vec<FlushRequest>> {
         let mut state = self.state.lock();
         while !state.stopped {
             let now = now();
@@ -79,8 +79,8 @@ impl Flusher {
                 return Some(due);
             }
             match state.due.next() {
-                Some(at) => {
-                    self.changed.wait_until(&mut state, at);
+                Some(deadline) => {
+                    self.changed.wait_until(&mut state, deadline);
                 }
                 None => self.changed.wait(&mut state),
             }
@@ -90,21 +90,21 @@ impl Flusher {
 
     /// Takes all requests, regardless of their deadlines.
     #[cfg(feature = "simulation")]
-    pub(crate) fn take_all(&self) -> Vec<Due> {
+    pub(crate) fn take_all(&self) -> Vec<FlushRequest> {
         let mut due: Vec<_> = self.state.lock().due.take_all().collect();
         due.sort_by(|a, b| a.partition.name().cmp(b.partition.name()));
         due
     }
 
     /// Syncs the partitions of these requests together, and then does the follow-up work of each, such as sealing.
-    pub(crate) fn flush(&self, due: &[Due]) {
-        let begin = |due: &Due| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.flush)?));
+    pub(crate) fn flush(&self, due: &[FlushRequest]) {
+        let begin = |due: &FlushRequest| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.flush)?));
         let targets: Vec<_> = due.iter().filter_map(begin).collect();
-        let synced = self.committer.panics.catch("a sync", || self.committer.sync_to(&targets));
+        let synced = self.sync_thread.panics.catch("a sync", || self.sync_thread.sync_to(&targets));
         // After a panic, the logs involved are already failed. Each of the others checks its own state in `end_flush`.
         let synced = synced.unwrap_or_else(|| targets.iter().map(|(partition, _)| partition.log().map(drop)).collect());
         for ((partition, _), synced) in targets.iter().zip(synced) {
-            if self.committer.panics.catch("the completion of a flush", || partition.end_flush(synced)).is_none() {
+            if self.sync_thread.panics.catch("the completion of a flush", || partition.end_flush(synced)).is_none() {
                 partition.fail("the background sync panicked, so the partition rejects appends; reopen the broker");
             }
         }
@@ -114,9 +114,9 @@ impl Flusher {
     pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         state.stopped = true;
-        state.due = Agenda::default();
+        state.due = DueQueue::default();
         drop(state);
         self.changed.notify_all();
-        self.committer.stop();
+        self.sync_thread.stop();
     }
 }

@@ -43,8 +43,8 @@ impl Topics {
     ///   offsets without the topic file that marks them as deleted.
     /// - `Closed` after shutdown.
     pub(crate) fn copy_to(&self, target: &Path) -> Result<CheckpointReport> {
-        let changing = self.begin_change()?;
-        if let Some(name) = changing.deletions.keys().min() {
+        let admin = self.lock_admin()?;
+        if let Some(name) = admin.deletions.keys().min() {
             let reason = format!(
                 "cannot create a checkpoint while files of the deleted topic {name} remain: delete it again, or \
                  reopen the broker"
@@ -55,16 +55,16 @@ impl Topics {
             return Err(error.clone());
         }
         let mut report = CheckpointReport::default();
-        let turn = |topic: &Topic| match &**topic.name() {
+        let copy_phase = |topic: &Topic| match &**topic.name() {
             OFFSETS_TOPIC | SHARE_STATE_TOPIC => 0,
             SCHEDULE_TOPIC => 1,
             SCHEMAS_TOPIC | TRANSACTION_STATE_TOPIC => 3,
             _ => 2,
         };
-        for at in 0..4 {
+        for phase in 0..4 {
             // List the topics again in each phase: the broker may have created one, such as a dead-letter topic that
             // the copied state refers to.
-            for topic in self.all().iter().filter(|topic| turn(topic) == at) {
+            for topic in self.all().iter().filter(|topic| copy_phase(topic) == phase) {
                 self.copy_topic(topic, target, &mut report)?;
             }
         }
@@ -73,13 +73,15 @@ impl Topics {
 
     fn copy_topic(&self, topic: &Topic, target: &Path, report: &mut CheckpointReport) -> Result<()> {
         let file = topic.file(); // partitions that are materialized after this point are not copied
-        for partition in topic.partitions().iter().filter(|partition| file.is_made(partition.name().partition())) {
+        for partition in
+            topic.partitions().iter().filter(|partition| file.is_materialized(partition.name().partition()))
+        {
             self.copy_partition(topic, partition, target, report)?;
         }
         let path = target.join(format!("{}{TOPIC_FILE_EXTENSION}", topic.name()));
-        self.write(&path, &file.to_text()).map_err(|error| Error::io("write the topic file", &path, error))?;
+        self.write_synced(&path, &file.to_text()).map_err(|error| Error::io("write the topic file", &path, error))?;
         if let Some(copy) = topic_copy_path(target, topic.name(), &file) {
-            let _ = write_copy(&*self.place.disk, &copy, file.to_text().as_bytes());
+            let _ = write_copy(&*self.layout.disk, &copy, file.to_text().as_bytes());
         }
         report.topics += 1;
         Ok(())
@@ -92,13 +94,13 @@ impl Topics {
         target: &Path,
         report: &mut CheckpointReport,
     ) -> Result<()> {
-        let (log, disk) = (partition.log()?, &*self.place.disk);
+        let (log, disk) = (partition.log()?, &*self.layout.disk);
         let dir = target.join(partition.name().to_string());
         let prepare = || -> io::Result<()> {
             disk.create_dir(&dir)?;
-            self.write(&dir.join(PARTITION_METADATA), &partition_metadata(topic.id))?;
+            self.write_synced(&dir.join(PARTITION_METADATA), &partition_metadata(topic.id))?;
             let epochs = dir.join(LEADER_EPOCHS);
-            if copy_file(disk, &self.place.partition_dir(partition.name()).join(LEADER_EPOCHS), &epochs)? {
+            if copy_file(disk, &self.layout.partition_dir(partition.name()).join(LEADER_EPOCHS), &epochs)? {
                 disk.open(&epochs, OpenMode::Write)?.sync(SyncPoint::Backup)?;
             }
             Ok(())
@@ -114,8 +116,8 @@ impl Topics {
     }
 
     /// Writes and syncs a new file. The caller must sync its directory.
-    fn write(&self, path: &Path, content: &str) -> io::Result<()> {
-        let file = self.place.disk.open(path, OpenMode::Create)?;
+    fn write_synced(&self, path: &Path, content: &str) -> io::Result<()> {
+        let file = self.layout.disk.open(path, OpenMode::Create)?;
         file.write_at(content.as_bytes(), 0)?;
         file.sync(SyncPoint::Backup)
     }
@@ -137,19 +139,19 @@ mod tests {
         let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
         let topics = &broker.engine().topics;
-        let begun = faults.syncs.load(Ordering::SeqCst);
+        let syncs_before = faults.syncs.load(Ordering::SeqCst);
         faults.hold_syncs();
         std::thread::scope(|scope| {
             let copying = scope.spawn(|| broker.checkpoint(dir.path().join("copy")).unwrap());
-            while faults.syncs.load(Ordering::SeqCst) == begun {
+            while faults.syncs.load(Ordering::SeqCst) == syncs_before {
                 std::thread::yield_now();
             }
-            let is_held = topics.changing.try_lock().is_none();
+            let is_held = topics.admin.try_lock().is_none();
             faults.release();
             assert!(is_held, "the backup does not hold the lock, so a topic could be deleted during it");
             assert_eq!(copying.join().unwrap().topics, 1);
         });
-        assert!(topics.changing.try_lock().is_some());
+        assert!(topics.admin.try_lock().is_some());
     }
 
     /// A dead-lettered record is marked as done in the share state, which is copied first, so the backup must also
@@ -164,11 +166,11 @@ mod tests {
         let topics = &broker.engine().topics;
         let letters = topics.get_or_create_on_demand("dlq.mails", 1, Some(0), TopicConfig::new()).unwrap();
         topics.publish("dlq.mails", None);
-        let begun = faults.syncs.load(Ordering::SeqCst);
+        let syncs_before = faults.syncs.load(Ordering::SeqCst);
         faults.hold_syncs();
         std::thread::scope(|scope| {
             let copying = scope.spawn(|| broker.checkpoint(dir.path().join("copy")).unwrap());
-            while faults.syncs.load(Ordering::SeqCst) == begun {
+            while faults.syncs.load(Ordering::SeqCst) == syncs_before {
                 std::thread::yield_now();
             }
             topics.publish("dlq.mails", Some(&letters));

@@ -12,20 +12,20 @@ pub(crate) const META_PROPERTIES: &str = "meta.properties";
 pub(crate) const PRODUCER_IDS: &str = "producer-ids";
 /// The temporary file for replacing [`PRODUCER_IDS`]. [`TEMPORARY`] cannot be used, because only the holder of the
 /// topic admin lock may write it.
-pub(crate) const PRODUCER_IDS_BESIDE: &str = "producer-ids.tmp";
+pub(crate) const PRODUCER_IDS_TEMP: &str = "producer-ids.tmp";
 /// The temporary file for replacing the topic file of a topic with on-demand partitions, which is done without the
 /// topic admin lock.
-pub(crate) const OFFSETS_TOPIC_BESIDE: &str = "offsets-topic.tmp";
+pub(crate) const ON_DEMAND_TOPIC_TEMP: &str = "offsets-topic.tmp";
 /// The file that stores the state of clock jump detection.
-pub(crate) const CLOCKS: &str = "wall-clock";
-/// The temporary file for replacing [`CLOCKS`].
-pub(crate) const CLOCKS_BESIDE: &str = "wall-clock.tmp";
+pub(crate) const WALL_CLOCK_FILE: &str = "wall-clock";
+/// The temporary file for replacing [`WALL_CLOCK_FILE`].
+pub(crate) const WALL_CLOCK_TEMP: &str = "wall-clock.tmp";
 /// The file with the metrics of the running broker, if that is enabled.
 pub(crate) const METRICS: &str = "thalweg.prom";
 /// The temporary file for replacing [`METRICS`].
-pub(crate) const METRICS_BESIDE: &str = "thalweg.prom.tmp";
+pub(crate) const METRICS_TEMP: &str = "thalweg.prom.tmp";
 /// The marker in a backup with transactions. The first open aborts the open transactions and then removes it.
-pub(crate) const BACKUP_MARK: &str = "thalweg.backup";
+pub(crate) const BACKUP_MARKER: &str = "thalweg.backup";
 /// The clean-shutdown marker, which exists from a clean close until the next open.
 pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// The extension of topic files. A topic exists if and only if its topic file says so.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 use super::file_names::{PARTITION_METADATA, TOPIC_COPY};
-use super::layout::TopicPlace;
+use super::layout::DirectoryLayout;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::count_partitions;
 use crate::error::{Error, ErrorKind, Result};
@@ -13,21 +13,22 @@ use crate::log::CHECKPOINT_FILE;
 use crate::segment::SegmentFile;
 use crate::sys::{DiskEntry, SyncPoint};
 use crate::topic::topic_name::{
-    OFFSETS_TOPIC, SCHEDULE_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, is_kafkas_own_topic,
-    parse_partition_dir, settings_of_unknown,
+    OFFSETS_TOPIC, SCHEDULE_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, imported_topic_config,
+    is_kafka_internal_topic, parse_partition_dir,
 };
 use crate::topic::topics::MAX_PARTITIONS;
 use crate::types::TopicPartition;
 
-impl TopicPlace {
+impl DirectoryLayout {
     /// Derives the topic file for a topic that has none, from the partition directories with the numbers `existing`.
     /// Returns `None` if none of them contains a log, or if they are internal to a Kafka broker.
-    pub(super) fn file_of_logs(&self, name: &str, there: &[i32]) -> Result<Option<TopicFile>> {
+    pub(super) fn infer_topic_file(&self, name: &str, existing: &[i32]) -> Result<Option<TopicFile>> {
         let mut is_log = false;
-        let is_ours = |number: &i32| {
+        let has_checkpoint = |number: &i32| {
             self.disk.entry(&self.partition_dir(&TopicPartition::new(name, *number)).join(CHECKPOINT_FILE)).is_ok()
         };
-        let candidates = if is_kafkas_own_topic(name) && !there.iter().any(is_ours) { &[] } else { there };
+        let candidates =
+            if is_kafka_internal_topic(name) && !existing.iter().any(has_checkpoint) { &[] } else { existing };
         for number in candidates {
             let partition = TopicPartition::new(name, *number);
             let dir = self.partition_dir(&partition);
@@ -38,7 +39,7 @@ impl TopicPlace {
         if !is_log {
             return Ok(None);
         }
-        let (count, made) = count_partitions(&*self.disk, &self.dir, name, there);
+        let (count, materialized) = count_partitions(&*self.disk, &self.dir, name, existing);
         if count > MAX_PARTITIONS {
             return Err(Error::new(ErrorKind::InvalidPartitions { requested: count }));
         }
@@ -46,35 +47,35 @@ impl TopicPlace {
             let dir = self.partition_dir(&TopicPartition::new(name, *number));
             id_in_partition_metadata(&self.read_text(&dir.join(PARTITION_METADATA)).ok()?)
         };
-        let id = there.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4);
-        let config = settings_of_unknown(name); // Kafka does not store topic settings in the log directory
-        Ok(Some(TopicFile { state: TopicState::Live, id, partitions: count, made, config }))
+        let id = existing.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4);
+        let config = imported_topic_config(name); // Kafka does not store topic settings in the log directory
+        Ok(Some(TopicFile { state: TopicState::Live, id, partitions: count, materialized, config }))
     }
 
     /// Frees the name of one of Kafka's internal topics by renaming its directories with Kafka's `-stray` suffix. No
     /// data is deleted.
-    pub(in crate::topic) fn set_kafkas_aside(&self, name: &str) -> Result<()> {
-        let refused = |error| Error::io("rename Kafka's internal logs in", &self.dir, error);
-        let entries = self.disk.list(&self.dir).map_err(refused)?;
-        let Some(there) = partition_directories(&entries).remove(name) else { return Ok(()) };
-        for partition in there.into_iter().map(|number| TopicPartition::new(name, number)) {
-            let aside = self.dir.join(format!("{partition}.{}-stray", Uuid::new_v4().simple()));
-            self.disk.rename(&self.partition_dir(&partition), &aside).map_err(refused)?;
+    pub(in crate::topic) fn rename_kafka_internal_logs(&self, name: &str) -> Result<()> {
+        let io_error = |error| Error::io("rename Kafka's internal logs in", &self.dir, error);
+        let entries = self.disk.list(&self.dir).map_err(io_error)?;
+        let Some(existing) = partition_directories(&entries).remove(name) else { return Ok(()) };
+        for partition in existing.into_iter().map(|number| TopicPartition::new(name, number)) {
+            let stray_path = self.dir.join(format!("{partition}.{}-stray", Uuid::new_v4().simple()));
+            self.disk.rename(&self.partition_dir(&partition), &stray_path).map_err(io_error)?;
         }
-        self.disk.sync_dir(&self.dir, SyncPoint::PartitionRenamed).map_err(refused)
+        self.disk.sync_dir(&self.dir, SyncPoint::PartitionRenamed).map_err(io_error)
     }
 
     /// Returns whether the `existing` partition directories of a topic without a topic file are the empty remains of an
     /// interrupted [on-demand](crate::topic::internal) creation.
-    pub(super) fn is_unfinished_creation(&self, name: &str, there: &[i32]) -> bool {
-        let dirs = || there.iter().map(|number| self.partition_dir(&TopicPartition::new(name, *number)));
+    pub(super) fn is_unfinished_creation(&self, name: &str, existing: &[i32]) -> bool {
+        let dirs = || existing.iter().map(|number| self.partition_dir(&TopicPartition::new(name, *number)));
         let lacking = |file| dirs().filter(|dir| self.disk.entry(&dir.join(file)).is_err()).count();
         let matches_creation = if is_created_before_its_file(name) {
             // Earlier attempts that failed at the topic file have left complete directories. Kafka's have no checkpoint.
             lacking(CHECKPOINT_FILE) <= 1
         } else {
             // Earlier releases also created dead-letter topics in this order. A finished topic has a copy of its file.
-            name.starts_with("dlq.") && there == [0] && lacking(TOPIC_COPY) == 1
+            name.starts_with("dlq.") && existing == [0] && lacking(TOPIC_COPY) == 1
         };
         matches_creation && dirs().all(|dir| self.is_leftover(&dir, None).unwrap_or(false))
     }

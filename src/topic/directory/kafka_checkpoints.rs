@@ -26,30 +26,30 @@ const CLEANER: &str = "cleaner-offset-checkpoint";
 const LEN_MAX: u64 = 1 << 28;
 
 /// The entries of one checkpoint file.
-type Offsets = HashMap<TopicPartition, Offset>;
+type PartitionOffsets = HashMap<TopicPartition, Offset>;
 
 /// The contents of Kafka's three offset checkpoint files.
 #[derive(Debug, Default)]
 pub(in crate::topic) struct KafkaCheckpoints {
-    log_start: Offsets,
-    recovery_point: Offsets,
-    cleaner: Offsets,
+    log_start: PartitionOffsets,
+    recovery_point: PartitionOffsets,
+    cleaner: PartitionOffsets,
 }
 
 impl KafkaCheckpoints {
     /// Reads the checkpoint files that exist in `dir`. A corrupt or unreadable file is added to `damaged` and treated
     /// as empty.
     pub(in crate::topic) fn load(disk: &dyn Disk, dir: &Path, damaged: &mut Vec<DamagedFile>) -> Self {
-        let mut load = |name: &str, instead: &str| {
+        let mut load = |name: &str, consequence: &str| {
             let path = dir.join(name);
             let read = match read(disk, &path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Offsets::new(),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return PartitionOffsets::new(),
                 Err(error) => Err(format!("could not read: {error}")),
                 Ok(text) => parse(&text),
             };
             read.unwrap_or_else(|what| {
-                damaged.push(DamagedFile::new(path, format!("{what}; {instead}")));
-                Offsets::new()
+                damaged.push(DamagedFile::new(path, format!("{what}; {consequence}")));
+                PartitionOffsets::new()
             })
         };
         KafkaCheckpoints {
@@ -61,10 +61,10 @@ impl KafkaCheckpoints {
 
     /// Returns the checkpoint for a partition, or `None` if the files record neither a log start nor a recovery point
     /// above 0 for it.
-    pub(in crate::topic) fn of(&self, partition: &TopicPartition) -> Option<Checkpoint> {
+    pub(in crate::topic) fn for_partition(&self, partition: &TopicPartition) -> Option<Checkpoint> {
         let [log_start, recovery_point, cleaner] = [&self.log_start, &self.recovery_point, &self.cleaner]
             .map(|offsets| offsets.get(partition).copied().unwrap_or(0));
-        (0 < log_start.max(recovery_point)).then(|| Checkpoint::of_elsewhere(log_start, recovery_point, cleaner))
+        (0 < log_start.max(recovery_point)).then(|| Checkpoint::imported(log_start, recovery_point, cleaner))
     }
 }
 
@@ -78,10 +78,10 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<String> {
 
 /// Parses a checkpoint file: the version 0, the number of entries, and one line `topic partition offset` per entry. An
 /// empty file has no entries.
-fn parse(text: &str) -> Result<Offsets, String> {
+fn parse(text: &str) -> Result<PartitionOffsets, String> {
     let mut lines = text.lines();
     match lines.next() {
-        None => return Ok(Offsets::new()),
+        None => return Ok(PartitionOffsets::new()),
         Some("0") => {}
         Some(_) => return Err("the version is not 0".to_owned()),
     }
@@ -91,7 +91,7 @@ fn parse(text: &str) -> Result<Offsets, String> {
         let (topic, partition, offset) = (fields.next()?, fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         (0 <= offset && fields.next().is_none()).then(|| (TopicPartition::new(topic, partition), offset))
     };
-    let offsets: Offsets = lines
+    let offsets: PartitionOffsets = lines
         .map(|line| entry(line).ok_or_else(|| format!("\"{}\" is not a valid entry", line.escape_default())))
         .collect::<Result<_, _>>()?;
     if offsets.len() == count {
@@ -108,8 +108,8 @@ mod tests {
     #[test]
     fn malformed_checkpoint_files_are_rejected() {
         assert!(parse("").unwrap().is_empty());
-        let whole = "0\n2\norders 0 5\na-b.c 11 7000000000\n";
-        let offsets = parse(whole).unwrap();
+        let valid = "0\n2\norders 0 5\na-b.c 11 7000000000\n";
+        let offsets = parse(valid).unwrap();
         assert_eq!(offsets[&TopicPartition::new("a-b.c", 11)], 7_000_000_000);
         for wrong in [
             "1\n0\n",

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::file_names::{
-    LEADER_EPOCHS, OFFSETS_TOPIC_BESIDE, PARTITION_METADATA, TEMPORARY, TOPIC_COPY, TOPIC_FILE_EXTENSION,
+    LEADER_EPOCHS, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA, TEMPORARY, TOPIC_COPY, TOPIC_FILE_EXTENSION,
 };
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata, partition_metadata};
@@ -16,23 +16,25 @@ use super::topic_file_copy::{read_topic_copy, topic_copy_path};
 use crate::clock::Clock;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
-use crate::log::{CHECKPOINT_COPY, CHECKPOINT_FILE, Checkpoint, DamagedFile, LeftBy, Log, LogPlace, Usage};
+use crate::log::{CHECKPOINT_COPY, CHECKPOINT_FILE, Checkpoint, DamagedFile, DiskUsage, LastShutdown, Log, LogContext};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskEntry, OpenFiles, OpenMode, Reserve, SyncPoint, damage_of, write_by_way_of, write_copy};
+use crate::sys::{
+    Disk, DiskEntry, OpenFiles, OpenMode, Reserve, SyncPoint, describe_damage, write_copy, write_via_temporary,
+};
 use crate::topic::background::flusher::Flusher;
 use crate::topic::fetch::delayed_fetch::FetchLimits;
 use crate::topic::partition::Partition;
-use crate::topic::topic_name::{deleted_dir_name, holds_state};
+use crate::topic::topic_name::{deleted_dir_name, stores_broker_state};
 use crate::types::{Offset, TopicPartition};
 
 /// The location of a data directory, and the services that all its partitions share.
 #[derive(Clone, Debug)]
-pub(crate) struct TopicPlace {
+pub(crate) struct DirectoryLayout {
     pub(crate) dir: Arc<Path>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) open_files: Arc<OpenFiles>,
-    pub(crate) usage: Arc<Usage>,
+    pub(crate) usage: Arc<DiskUsage>,
     pub(crate) reserve: Arc<Reserve>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) flusher: Arc<Flusher>,
@@ -41,7 +43,7 @@ pub(crate) struct TopicPlace {
     pub(crate) portable_names: bool,
 }
 
-impl TopicPlace {
+impl DirectoryLayout {
     pub(in crate::topic) fn partition_dir(&self, name: &TopicPartition) -> PathBuf {
         self.dir.join(name.to_string())
     }
@@ -59,7 +61,7 @@ impl TopicPlace {
             Ok(file) => return Ok((file, None)),
             Err(reason) => reason,
         };
-        if TopicFile::foreign_version(&text).is_none()
+        if TopicFile::unsupported_version(&text).is_none()
             && let Some(file) = read_topic_copy(&*self.disk, &self.dir, name)
         {
             return Ok((file, Some(DamagedFile::new(path, format!("{reason}: its redundant copy is used instead")))));
@@ -78,7 +80,7 @@ impl TopicPlace {
 
     /// Updates the redundant copy of a topic file. It is not synced, because the original is already durable. A topic
     /// that is being created gets no copy, since it has no data to lose. Returns a report if the old copy was corrupt.
-    pub(super) fn renew_topic_copy(&self, name: &str, file: &TopicFile) -> Option<DamagedFile> {
+    pub(super) fn update_topic_file_copy(&self, name: &str, file: &TopicFile) -> Option<DamagedFile> {
         let (path, text) = (topic_copy_path(&self.dir, name, file)?, file.to_text());
         let found = self.read_text(&path).ok();
         if file.state == TopicState::Creating || found.as_ref() == Some(&text) {
@@ -88,7 +90,7 @@ impl TopicPlace {
             return None; // do not add files to a partition directory that was emptied from outside
         }
         let is_damaged = found.is_some_and(|found| TopicFile::from_text(&found).is_err());
-        let damage = is_damaged.then(|| damage_of(&*self.disk, &path));
+        let damage = is_damaged.then(|| describe_damage(&*self.disk, &path));
         let _ = write_copy(&*self.disk, &path, text.as_bytes());
         damage.map(|damage| DamagedFile::new(path, format!("{damage}: rewritten")))
     }
@@ -100,23 +102,23 @@ impl TopicPlace {
     /// Atomically and durably creates or replaces a topic file. After an error, either the old or the new version may
     /// be on disk.
     pub(in crate::topic) fn write_topic_file(&self, name: &str, file: &TopicFile) -> Result<()> {
-        self.write_by_way_of(TEMPORARY, name, file)
+        self.write_topic_file_via(TEMPORARY, name, file)
     }
 
-    /// Like [`write_topic_file`](TopicPlace::write_topic_file), but with a separate temporary file, so that
-    /// [materializing a partition](crate::topic::Topics::make) can run concurrently with changes of other topics.
-    pub(in crate::topic) fn write_topic_file_beside(&self, name: &str, file: &TopicFile) -> Result<()> {
-        self.write_by_way_of(OFFSETS_TOPIC_BESIDE, name, file)
+    /// Like [`write_topic_file`](DirectoryLayout::write_topic_file), but with a separate temporary file, so that
+    /// [materializing a partition](crate::topic::Topics::create_partition) can run concurrently with changes of other topics.
+    pub(in crate::topic) fn write_on_demand_topic_file(&self, name: &str, file: &TopicFile) -> Result<()> {
+        self.write_topic_file_via(ON_DEMAND_TOPIC_TEMP, name, file)
     }
 
-    fn write_by_way_of(&self, beside: &str, name: &str, file: &TopicFile) -> Result<()> {
+    fn write_topic_file_via(&self, temp_name: &str, name: &str, file: &TopicFile) -> Result<()> {
         let path = self.topic_file_path(name);
         let points = [SyncPoint::TopicFile, SyncPoint::TopicFileName];
         let text = file.to_text();
         self.reserve
-            .with_io(|| write_by_way_of(&*self.disk, beside, &path, text.as_bytes(), points))
+            .with_io(|| write_via_temporary(&*self.disk, temp_name, &path, text.as_bytes(), points))
             .map_err(|error| Error::io("write the topic file", &path, error))?;
-        self.renew_topic_copy(name, file);
+        self.update_topic_file_copy(name, file);
         Ok(())
     }
 
@@ -143,7 +145,7 @@ impl TopicPlace {
         file: &TopicFile,
         numbers: Range<i32>,
     ) -> Result<Vec<Arc<Partition>>> {
-        let _ = self.reserve.take_back(); // refill the reserve first, so that new partitions cannot use up its inodes
+        let _ = self.reserve.reacquire(); // refill the reserve first, so that new partitions cannot use up its inodes
         let partitions = numbers
             .map(|number| self.create_partition(&TopicPartition::new(Arc::clone(name), number), file))
             .collect::<Result<Vec<_>>>()?;
@@ -153,12 +155,12 @@ impl TopicPlace {
 
     fn create_partition(&self, name: &TopicPartition, file: &TopicFile) -> Result<Arc<Partition>> {
         let partition = self.partition(name, file.id, Ok(self.create_log(name, file)?));
-        partition.note_coming();
+        partition.mark_unpublished();
         Ok(partition)
     }
 
     /// Durably creates the directory of an on-demand partition that so far exists only in memory.
-    pub(in crate::topic) fn make_partition(&self, name: &TopicPartition, file: &TopicFile) -> Result<()> {
+    pub(in crate::topic) fn materialize_partition(&self, name: &TopicPartition, file: &TopicFile) -> Result<()> {
         self.create_log(name, file)?;
         self.sync(SyncPoint::PartitionName)
     }
@@ -167,7 +169,7 @@ impl TopicPlace {
     /// the topic file lists the partition, recovery removes the directory after a crash.
     fn create_log(&self, name: &TopicPartition, file: &TopicFile) -> Result<Log> {
         let dir = self.partition_dir(name);
-        let make = || -> io::Result<()> {
+        let create_files = || -> io::Result<()> {
             self.disk.create_dir(&dir)?;
             for file in [SegmentFile::Log, SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
                 self.disk.open(&segment_path(&dir, 0, file), OpenMode::Create)?; // empty, so there is no data to sync
@@ -182,36 +184,36 @@ impl TopicPlace {
             synced.into_iter().collect::<io::Result<()>>()?;
             // Write the checkpoint last, because a checkpoint without a segment means that segments were lost. This
             // also syncs the directory.
-            Checkpoint::of_an_empty_log().store(&*self.disk, &dir)
+            Checkpoint::empty().store(&*self.disk, &dir)
         };
-        make().map_err(|error| Error::io("create the partition", &dir, error).in_partition(name))?;
-        Ok(Log::open(self.log_place(name, &file.config), LeftBy::Close)?.0)
+        create_files().map_err(|error| Error::io("create the partition", &dir, error).in_partition(name))?;
+        Ok(Log::open(self.log_context(name, &file.config), LastShutdown::Close)?.0)
     }
 
     /// Returns the existing directories of the partitions `numbers` of topic `name`, which must be leftovers of an
     /// interrupted creation. If `id` is given, they must belong to that topic id. Fails for any other existing entry,
     /// and changes nothing.
-    pub(in crate::topic) fn leftovers(
+    pub(in crate::topic) fn find_creation_leftovers(
         &self,
         name: &str,
         numbers: Range<i32>,
         id: Option<Uuid>,
     ) -> Result<Vec<PathBuf>> {
-        let refused = |dir: &Path, error| Error::io("create the partition", dir, error);
-        let mut leftovers = Vec::new();
+        let io_error = |dir: &Path, error| Error::io("create the partition", dir, error);
+        let mut find_creation_leftovers = Vec::new();
         for number in numbers {
             let dir = self.partition_dir(&TopicPartition::new(name, number));
-            let Some(entry) = self.find(&dir).map_err(|error| refused(&dir, error))? else { continue };
-            if !entry.is_dir || !self.is_leftover(&dir, id).map_err(|error| refused(&dir, error))? {
-                return Err(refused(&dir, io::ErrorKind::AlreadyExists.into()));
+            let Some(entry) = self.find_entry(&dir).map_err(|error| io_error(&dir, error))? else { continue };
+            if !entry.is_dir || !self.is_leftover(&dir, id).map_err(|error| io_error(&dir, error))? {
+                return Err(io_error(&dir, io::ErrorKind::AlreadyExists.into()));
             }
-            leftovers.push(dir);
+            find_creation_leftovers.push(dir);
         }
-        Ok(leftovers)
+        Ok(find_creation_leftovers)
     }
 
     /// Returns the directory entry at `path`, or `None` if it does not exist.
-    fn find(&self, path: &Path) -> io::Result<Option<DiskEntry>> {
+    fn find_entry(&self, path: &Path) -> io::Result<Option<DiskEntry>> {
         match self.disk.entry(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             entry => entry.map(Some),
@@ -221,19 +223,19 @@ impl TopicPlace {
     /// Returns the path of a partition's directory, or `None` if it does not exist.
     fn find_dir(&self, name: &str, number: i32) -> Result<Option<PathBuf>> {
         let dir = self.partition_dir(&TopicPartition::new(name, number));
-        let found = self.find(&dir).map_err(|error| Error::io("check for", &dir, error))?;
+        let found = self.find_entry(&dir).map_err(|error| Error::io("check for", &dir, error))?;
         Ok(found.filter(|entry| entry.is_dir).map(|_| dir))
     }
 
     /// Returns whether a directory contains only files that an interrupted
-    /// [`create_partition`](TopicPlace::create_partition) can leave. If `id` is given, it must not have a different
+    /// [`create_partition`](DirectoryLayout::create_partition) can leave. If `id` is given, it must not have a different
     /// topic id.
     pub(in crate::topic) fn is_leftover(&self, dir: &Path, id: Option<Uuid>) -> io::Result<bool> {
         is_leftover(&*self.disk, dir, id)
     }
 
     /// Removes directories recursively.
-    pub(in crate::topic) fn remove(&self, dirs: &[PathBuf]) -> Result<()> {
+    pub(in crate::topic) fn remove_dirs(&self, dirs: &[PathBuf]) -> Result<()> {
         dirs.iter().try_for_each(|dir| self.disk.remove_dir(dir).map_err(|error| Error::io("remove", dir, error)))
     }
 
@@ -242,18 +244,18 @@ impl TopicPlace {
     /// The topic file is removed last, because directories without one would be imported as a topic. If a step fails,
     /// the next attempt or the next open completes the rollback. If the file was already committed and cannot be
     /// rewritten, the topic exists in full.
-    pub(in crate::topic) fn take_back_creation(&self, name: &str, file: &TopicFile) -> Result<()> {
+    pub(in crate::topic) fn roll_back_creation(&self, name: &str, file: &TopicFile) -> Result<()> {
         self.write_topic_file(name, file)?;
-        self.remove(&self.leftovers(name, 0..file.partitions, None)?)?;
+        self.remove_dirs(&self.find_creation_leftovers(name, 0..file.partitions, None)?)?;
         self.sync(SyncPoint::CreationTakenBack)?;
         self.remove_topic_file(name)
     }
 
     /// Rolls back a failed attempt to grow a topic to `count` partitions. `file` is the topic file from before the
     /// attempt.
-    pub(in crate::topic) fn take_back_growth(&self, name: &str, file: &TopicFile, count: i32) -> Result<()> {
+    pub(in crate::topic) fn roll_back_added_partitions(&self, name: &str, file: &TopicFile, count: i32) -> Result<()> {
         self.write_topic_file(name, file)?; // first, because the file must never list missing partitions
-        self.remove(&self.leftovers(name, file.partitions..count, Some(file.id))?)
+        self.remove_dirs(&self.find_creation_leftovers(name, file.partitions..count, Some(file.id))?)
     }
 
     /// Durably renames the partition directories of a deleted topic, so that its name can be reused. `strays` are the
@@ -261,7 +263,7 @@ impl TopicPlace {
     ///
     /// Returns each directory's old name and its new path, or `None` if it was removed instead. Directories that an
     /// earlier call renamed are omitted.
-    pub(in crate::topic) fn clear_partitions(
+    pub(in crate::topic) fn rename_deleted_partitions(
         &self,
         name: &str,
         file: &TopicFile,
@@ -278,7 +280,7 @@ impl TopicPlace {
                     // cannot rename one with an open file. Remove it in place instead. A crash during the removal
                     // leaves the topic file, so the next open resumes the deletion.
                     Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                        self.remove(&[from])?;
+                        self.remove_dirs(&[from])?;
                         None
                     }
                     renamed => {
@@ -316,25 +318,25 @@ impl TopicPlace {
         let mut logs = Vec::new();
         for number in strays.range(file.partitions..) {
             let Some(dir) = self.find_dir(name, *number)? else { continue };
-            let refused = |error| Error::io("check for other logs in", &dir, error);
-            let names = self.disk.names(&dir).map_err(refused)?;
+            let io_error = |error| Error::io("check for other logs in", &dir, error);
+            let names = self.disk.names(&dir).map_err(io_error)?;
             let is_log = names.iter().any(|name| SegmentFile::Log.base_of(name).is_some());
-            if is_log && !self.is_leftover(&dir, Some(file.id)).map_err(refused)? {
+            if is_log && !self.is_leftover(&dir, Some(file.id)).map_err(io_error)? {
                 logs.push(TopicPartition::new(name, *number).to_string());
             }
         }
         Ok(logs)
     }
 
-    pub(super) fn log_place(&self, name: &TopicPartition, config: &TopicConfig) -> LogPlace {
-        LogPlace {
+    pub(super) fn log_context(&self, name: &TopicPartition, config: &TopicConfig) -> LogContext {
+        LogContext {
             partition: name.clone(),
             dir: self.partition_dir(name).into(),
             disk: Arc::clone(&self.disk),
             open_files: Arc::clone(&self.open_files),
             usage: Arc::clone(&self.usage),
             reserve: Arc::clone(&self.reserve),
-            uses_reserve: holds_state(name.topic()),
+            uses_reserve: stores_broker_state(name.topic()),
             config: config.clone(),
             gaps_below: Offset::MAX,
         }
@@ -346,9 +348,9 @@ impl TopicPlace {
     }
 
     /// Creates an empty in-memory partition whose directory is not materialized yet.
-    pub(in crate::topic) fn partition_not_made(&self, name: &TopicPartition, file: &TopicFile) -> Arc<Partition> {
-        let log = Log::without_files(self.log_place(name, &file.config));
-        Arc::new(self.new_partition(name, file.id, Ok(log)).not_made())
+    pub(in crate::topic) fn unmaterialized_partition(&self, name: &TopicPartition, file: &TopicFile) -> Arc<Partition> {
+        let log = Log::without_files(self.log_context(name, &file.config));
+        Arc::new(self.new_partition(name, file.id, Ok(log)).unmaterialized())
     }
 
     fn new_partition(&self, name: &TopicPartition, id: Uuid, log: Result<Log>) -> Partition {
@@ -360,7 +362,7 @@ impl TopicPlace {
 /// Returns whether a directory contains only files that an interrupted partition creation can leave. If `id` is given,
 /// it must not have a different topic id.
 pub(crate) fn is_leftover(disk: &dyn Disk, dir: &Path, id: Option<Uuid>) -> io::Result<bool> {
-    if !disk.list(dir)?.iter().all(is_part_of_a_creation) {
+    if !disk.list(dir)?.iter().all(is_creation_artifact) {
         return Ok(false);
     }
     let found = read_text(disk, &dir.join(PARTITION_METADATA)).ok();
@@ -368,8 +370,8 @@ pub(crate) fn is_leftover(disk: &dyn Disk, dir: &Path, id: Option<Uuid>) -> io::
     Ok(id.is_none() || found.is_none() || found == id)
 }
 
-/// Returns whether an interrupted [`TopicPlace::create_partition`] can have left this entry.
-pub(super) fn is_part_of_a_creation(entry: &DiskEntry) -> bool {
+/// Returns whether an interrupted [`DirectoryLayout::create_partition`] can have left this entry.
+pub(super) fn is_creation_artifact(entry: &DiskEntry) -> bool {
     const OWN_NAMES: [&str; 6] =
         [PARTITION_METADATA, LEADER_EPOCHS, CHECKPOINT_FILE, CHECKPOINT_COPY, TOPIC_COPY, TEMPORARY];
     let is_own_name = OWN_NAMES.contains(&entry.name.as_str());

@@ -8,75 +8,76 @@ use uuid::Uuid;
 use super::file_names::{PARTITION_METADATA, topic_of_file};
 use super::import::partition_directories;
 use super::kafka_checkpoints::KafkaCheckpoints;
-use super::layout::TopicPlace;
+use super::layout::DirectoryLayout;
 use super::report::RecoveryReport;
-use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata, id_text, partition_metadata};
+use super::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata};
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
-use crate::log::{Checkpoint, DamagedFile, LeftBy, Log};
+use crate::log::{Checkpoint, DamagedFile, LastShutdown, Log};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
 use crate::sys::{DiskEntry, write_copy};
 use crate::topic::topic::Topic;
 use crate::topic::topic_map::TopicMap;
-use crate::topic::topic_name::{deleted_partition, is_deleted_dir, is_kafkas_own_dir};
-use crate::topic::topics::Deletion;
+use crate::topic::topic_name::{deleted_partition, is_deleted_dir, is_kafka_future_or_stray_dir};
+use crate::topic::topics::PendingDeletion;
 use crate::types::TopicPartition;
 
 /// The state and the results of loading a data directory's topics.
-pub(in crate::topic) struct Opening<'a> {
-    place: &'a TopicPlace,
-    left_by: LeftBy,
+pub(in crate::topic) struct TopicLoader<'a> {
+    layout: &'a DirectoryLayout,
+    previous_exit: LastShutdown,
     pub(in crate::topic) topics: TopicMap,
     pub(in crate::topic) unreadable: HashMap<String, Error>,
-    pub(in crate::topic) deletions: HashMap<String, Deletion>,
+    pub(in crate::topic) deletions: HashMap<String, PendingDeletion>,
     /// Directories that have a topic's name but are not its partitions. See
     /// [`Changing`](crate::topic::topics::Changing).
     pub(in crate::topic) strays: HashMap<String, BTreeSet<i32>>,
     pub(in crate::topic) report: RecoveryReport,
     /// Kafka's offset checkpoints, loaded when the first log without a thalweg checkpoint is opened.
-    kafkas: Option<KafkaCheckpoints>,
+    kafka_checkpoints: Option<KafkaCheckpoints>,
 }
 
 /// Whether a topic was created by thalweg or imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Origin {
+enum TopicOrigin {
     /// The topic has a topic file, so each of its partitions must have a segment.
-    Ours,
+    Native,
     /// The topic's directories were added from outside, and some may be empty.
-    Elsewhere,
+    Imported,
 }
 
-impl<'a> Opening<'a> {
+impl<'a> TopicLoader<'a> {
     /// Loads all topics of the data directory.
-    pub(in crate::topic) fn run(place: &'a TopicPlace, left_by: LeftBy) -> Result<Self> {
-        let mut opening = Opening {
-            place,
-            left_by,
+    pub(in crate::topic) fn run(layout: &'a DirectoryLayout, previous_exit: LastShutdown) -> Result<Self> {
+        let mut loader = TopicLoader {
+            layout,
+            previous_exit,
             topics: TopicMap::default(),
             unreadable: HashMap::new(),
             deletions: HashMap::new(),
             strays: HashMap::new(),
             report: RecoveryReport::default(),
-            kafkas: None,
+            kafka_checkpoints: None,
         };
-        let entries = place.disk.list(&place.dir).map_err(|error| Error::io("list", &place.dir, error))?;
-        opening.set_aside(&entries);
+        let entries = layout.disk.list(&layout.dir).map_err(|error| Error::io("list", &layout.dir, error))?;
+        loader.handle_retired_directories(&entries);
         let mut directories = partition_directories(&entries);
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
             let Some(name) = topic_of_file(&entry.name) else { continue };
-            let there = directories.remove(name).unwrap_or_default();
-            let opened = opening.read_file(name).and_then(|file| opening.open_with_file(name, file, &there));
-            opening.note(name, opened);
+            let existing = directories.remove(name).unwrap_or_default();
+            let opened =
+                loader.read_and_repair_topic_file(name).and_then(|file| loader.open_with_file(name, file, &existing));
+            loader.record_result(name, opened);
         }
-        for (name, there) in directories {
-            let opened = opening.open_without_file(name, &there);
-            opening.note(name, opened);
+        for (name, existing) in directories {
+            let opened = loader.open_without_file(name, &existing);
+            loader.record_result(name, opened);
         }
-        Ok(opening)
+        Ok(loader)
     }
 
-    fn note(&mut self, name: &str, opened: Result<Option<Topic>>) {
+    fn record_result(&mut self, name: &str, opened: Result<Option<Topic>>) {
         match opened {
             Ok(Some(topic)) => {
                 self.topics.insert(Arc::new(topic));
@@ -91,16 +92,16 @@ impl<'a> Opening<'a> {
 
     /// Handles directories that are no longer partitions. Removes those of deleted topics, and ignores Kafka's
     /// `-future` and `-stray` directories.
-    fn set_aside(&mut self, entries: &[DiskEntry]) {
+    fn handle_retired_directories(&mut self, entries: &[DiskEntry]) {
         for DiskEntry { name, .. } in entries.iter().filter(|entry| entry.is_dir) {
             if self.is_only_copy(name, entries) {
                 let what = "the directory is marked as deleted, but its topic still exists and has no other copy of the \
                  partition, so it was kept; rename it to the partition's directory to restore the records";
-                self.report.damaged_files.push(DamagedFile::new(self.place.dir.join(name), what));
+                self.report.damaged_files.push(DamagedFile::new(self.layout.dir.join(name), what));
                 self.report.ignored.push(name.clone());
-            } else if is_deleted_dir(name) && self.place.disk.remove_dir(&self.place.dir.join(name)).is_ok() {
+            } else if is_deleted_dir(name) && self.layout.disk.remove_dir(&self.layout.dir.join(name)).is_ok() {
                 self.report.removed.push(name.clone());
-            } else if is_deleted_dir(name) || is_kafkas_own_dir(name) {
+            } else if is_deleted_dir(name) || is_kafka_future_or_stray_dir(name) {
                 self.report.ignored.push(name.clone());
             }
         }
@@ -109,15 +110,15 @@ impl<'a> Opening<'a> {
     /// Returns whether a directory with the name of a deleted partition holds the only copy of a live partition.
     fn is_only_copy(&self, name: &str, entries: &[DiskEntry]) -> bool {
         let Some((prefix, number)) = deleted_partition(name) else { return false };
-        let dir = self.place.dir.join(name);
-        if self.place.is_leftover(&dir, None).unwrap_or(false) {
+        let dir = self.layout.dir.join(name);
+        if self.layout.is_leftover(&dir, None).unwrap_or(false) {
             return false;
         }
         let id = self.topic_id_in(&dir);
         // A long topic name is truncated in the name of the directory.
         let topics = entries.iter().filter_map(|entry| topic_of_file(&entry.name));
         topics.filter(|topic| topic.starts_with(prefix)).any(|topic| {
-            let is_live = match self.place.read_topic_file(topic) {
+            let is_live = match self.layout.read_topic_file(topic) {
                 Ok((file, _)) => file.state == TopicState::Live && id.map_or(topic == prefix, |id| id == file.id),
                 Err(_) => topic == prefix,
             };
@@ -127,21 +128,21 @@ impl<'a> Opening<'a> {
 
     /// Reads the topic id from the `partition.metadata` in `dir`.
     fn topic_id_in(&self, dir: &Path) -> Option<Uuid> {
-        id_in_partition_metadata(&self.place.read_text(&dir.join(PARTITION_METADATA)).ok()?)
+        id_in_partition_metadata(&self.layout.read_text(&dir.join(PARTITION_METADATA)).ok()?)
     }
 
     /// Fails if completing the deletion in `file` would remove the records of a different topic with the same name.
-    fn check_deletion(&self, name: &str, file: &TopicFile, there: &[i32]) -> Result<()> {
-        for number in there.iter().filter(|number| **number < file.partitions) {
-            let dir = self.place.partition_dir(&TopicPartition::new(name, *number));
+    fn check_deletion(&self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<()> {
+        for number in existing.iter().filter(|number| **number < file.partitions) {
+            let dir = self.layout.partition_dir(&TopicPartition::new(name, *number));
             let is_foreign = self.topic_id_in(&dir).is_some_and(|id| id != file.id);
-            if is_foreign && !self.place.is_leftover(&dir, None).unwrap_or(false) {
+            if is_foreign && !self.layout.is_leftover(&dir, None).unwrap_or(false) {
                 let reason = format!(
                     "topic {name} is marked as deleted, but {} holds a log with a different topic id: remove the topic file \
                      to keep that log, or remove the directory to finish the deletion",
                     dir.display()
                 );
-                return Err(Error::storage(reason).at_file(&self.place.topic_file_path(name)));
+                return Err(Error::storage(reason).at_file(&self.layout.topic_file_path(name)));
             }
         }
         Ok(())
@@ -149,47 +150,47 @@ impl<'a> Opening<'a> {
 
     /// Reads a topic file, and repairs either it or its redundant copy from the other. The copy may be lost in a power
     /// cut, or outdated because older releases do not update it.
-    fn read_file(&mut self, name: &str) -> Result<TopicFile> {
-        let (mut file, mut damaged) = self.place.read_topic_file(name)?;
+    fn read_and_repair_topic_file(&mut self, name: &str) -> Result<TopicFile> {
+        let (mut file, mut damaged) = self.layout.read_topic_file(name)?;
         if damaged.is_none()
-            && let Some(own) = self.place.contradicting_copy(name, &file)
+            && let Some(own) = self.layout.contradicting_copy(name, &file)
         {
             let what = "the file belongs to a different topic: restored from its redundant copy";
-            damaged = Some(DamagedFile::new(self.place.topic_file_path(name), what));
+            damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
             file = own;
         }
         if let Some(damaged) = damaged {
             self.report.damaged_files.push(damaged);
-            let _ = self.place.write_topic_file(name, &file); // on failure, the next open retries
+            let _ = self.layout.write_topic_file(name, &file); // on failure, the next open retries
         } else {
-            let damaged_copy = self.place.renew_topic_copy(name, &file);
-            self.report.damaged_files.extend(damaged_copy.filter(|_| self.left_by == LeftBy::Close));
+            let damaged_copy = self.layout.update_topic_file_copy(name, &file);
+            self.report.damaged_files.extend(damaged_copy.filter(|_| self.previous_exit == LastShutdown::Close));
         }
         Ok(file)
     }
 
-    fn open_with_file(&mut self, name: &str, file: TopicFile, there: &[i32]) -> Result<Option<Topic>> {
+    fn open_with_file(&mut self, name: &str, file: TopicFile, existing: &[i32]) -> Result<Option<Topic>> {
         if file.state != TopicState::Live {
-            self.strays.insert(name.to_owned(), there.iter().copied().collect());
+            self.strays.insert(name.to_owned(), existing.iter().copied().collect());
         }
         match file.state {
             TopicState::Live => {
-                let topic = self.open_topic(name, &file, there, Origin::Ours);
+                let topic = self.open_topic(name, &file, existing, TopicOrigin::Native);
                 let found = topic.file();
-                if found.made != file.made {
-                    self.place.write_topic_file(name, &found)?; // list newly found partitions before anything is appended to them
+                if found.materialized != file.materialized {
+                    self.layout.write_topic_file(name, &found)?; // list newly found partitions before anything is appended to them
                 }
                 return Ok(Some(topic));
             }
             TopicState::Deleting => {
-                self.check_deletion(name, &file, there)?;
-                self.deletions.insert(name.to_owned(), Deletion { file, error: None });
+                self.check_deletion(name, &file, existing)?;
+                self.deletions.insert(name.to_owned(), PendingDeletion { file, error: None });
             }
             TopicState::Creating => {
-                let numbers = there.iter().filter(|number| **number < file.partitions);
+                let numbers = existing.iter().filter(|number| **number < file.partitions);
                 let names = numbers.map(|number| TopicPartition::new(name, *number).to_string());
                 // A failed rollback does not reserve the name, because another creation can replace the leftovers.
-                match self.place.take_back_creation(name, &file) {
+                match self.layout.roll_back_creation(name, &file) {
                     Ok(()) => self.report.removed.extend(names),
                     Err(error) => self.report.failed.push(error),
                 }
@@ -198,25 +199,25 @@ impl<'a> Opening<'a> {
         Ok(None)
     }
 
-    fn open_topic(&mut self, name: &str, file: &TopicFile, there: &[i32], origin: Origin) -> Topic {
+    fn open_topic(&mut self, name: &str, file: &TopicFile, existing: &[i32], origin: TopicOrigin) -> Topic {
         let name: Arc<str> = name.into();
         let partitions = (0..file.partitions)
             .map(|number| {
                 let partition = TopicPartition::new(Arc::clone(&name), number);
-                let is_there = there.contains(&number);
-                let counts = file.is_made(number) || is_there && self.was_put_there(&partition);
-                if !counts {
-                    return self.place.partition_not_made(&partition, file);
+                let exists = existing.contains(&number);
+                let is_materialized = file.is_materialized(number) || exists && self.has_external_log(&partition);
+                if !is_materialized {
+                    return self.layout.unmaterialized_partition(&partition, file);
                 }
-                let log = self.open_log(&partition, &file.config, is_there, origin);
-                if origin == Origin::Ours && log.is_ok() {
-                    self.see_to_metadata(&partition, file.id);
+                let log = self.open_log(&partition, &file.config, exists, origin);
+                if origin == TopicOrigin::Native && log.is_ok() {
+                    self.repair_partition_metadata(&partition, file.id);
                 }
-                self.place.partition(&partition, file.id, log)
+                self.layout.partition(&partition, file.id, log)
             })
             .collect();
-        for number in there.iter().filter(|number| file.partitions <= **number) {
-            self.see_to_stray(&TopicPartition::new(Arc::clone(&name), *number), file.id);
+        for number in existing.iter().filter(|number| file.partitions <= **number) {
+            self.handle_stray_directory(&TopicPartition::new(Arc::clone(&name), *number), file.id);
         }
         Topic::new(name, file.id, file.config.clone(), partitions)
     }
@@ -224,10 +225,10 @@ impl<'a> Opening<'a> {
     /// Returns whether the directory of an unmaterialized partition contains a log that was added from outside, which
     /// is then used. Leftovers of an interrupted materialization are removed. Any other content stays, and makes
     /// materialization fail.
-    fn was_put_there(&mut self, partition: &TopicPartition) -> bool {
-        let dir = self.place.partition_dir(partition);
-        if self.place.is_leftover(&dir, None).unwrap_or(false) {
-            if self.place.disk.remove_dir(&dir).is_ok() {
+    fn has_external_log(&mut self, partition: &TopicPartition) -> bool {
+        let dir = self.layout.partition_dir(partition);
+        if self.layout.is_leftover(&dir, None).unwrap_or(false) {
+            if self.layout.disk.remove_dir(&dir).is_ok() {
                 self.report.removed.push(partition.to_string());
             }
             return false;
@@ -241,14 +242,14 @@ impl<'a> Opening<'a> {
 
     /// Rewrites `partition.metadata` if it has the wrong topic id. A missing file is accepted, because only Kafka needs
     /// it and an imported log may lack it.
-    fn see_to_metadata(&mut self, partition: &TopicPartition, id: Uuid) {
-        let path = self.place.partition_dir(partition).join(PARTITION_METADATA);
-        let Ok(text) = self.place.read_text(&path) else { return };
+    fn repair_partition_metadata(&mut self, partition: &TopicPartition, id: Uuid) {
+        let path = self.layout.partition_dir(partition).join(PARTITION_METADATA);
+        let Ok(text) = self.layout.read_text(&path) else { return };
         if id_in_partition_metadata(&text) != Some(id) {
             // Update the checkpoint first. Once the old id is overwritten, a checkpoint with that id would count as
             // another partition's.
-            let (disk, dir) = (&*self.place.disk, self.place.partition_dir(partition));
-            if Checkpoint::reassign(disk, &dir, &id_text(id)).is_ok() {
+            let (disk, dir) = (&*self.layout.disk, self.layout.partition_dir(partition));
+            if Checkpoint::reassign(disk, &dir, &encode_topic_id(id)).is_ok() {
                 let _ = write_copy(disk, &path, partition_metadata(id).as_bytes()); // on failure, the next open retries
             }
             self.report.damaged_files.push(DamagedFile::new(path, "the file does not have the topic's id: rewritten"));
@@ -257,10 +258,10 @@ impl<'a> Opening<'a> {
 
     /// Handles a directory beyond the topic's partition count. It is removed if an interrupted attempt to add
     /// partitions left it, and ignored otherwise.
-    fn see_to_stray(&mut self, partition: &TopicPartition, id: Uuid) {
-        let dir = self.place.partition_dir(partition);
-        let is_leftover = self.place.is_leftover(&dir, Some(id)).unwrap_or(false);
-        if is_leftover && self.place.disk.remove_dir(&dir).is_ok() {
+    fn handle_stray_directory(&mut self, partition: &TopicPartition, id: Uuid) {
+        let dir = self.layout.partition_dir(partition);
+        let is_leftover = self.layout.is_leftover(&dir, Some(id)).unwrap_or(false);
+        if is_leftover && self.layout.disk.remove_dir(&dir).is_ok() {
             self.report.removed.push(partition.to_string());
         } else {
             self.report.ignored.push(partition.to_string());
@@ -272,19 +273,22 @@ impl<'a> Opening<'a> {
         &mut self,
         partition: &TopicPartition,
         config: &TopicConfig,
-        is_there: bool,
-        origin: Origin,
+        exists: bool,
+        origin: TopicOrigin,
     ) -> Result<Log> {
-        let place = self.place.log_place(partition, config);
-        let missing = |reason: &str| Err(Error::storage(reason.to_owned()).at_file(&place.dir).in_partition(partition));
-        let opened = if !is_there {
+        let log_context = self.layout.log_context(partition, config);
+        let missing =
+            |reason: &str| Err(Error::storage(reason.to_owned()).at_file(&log_context.dir).in_partition(partition));
+        let opened = if !exists {
             missing("the directory of the partition is missing: restore it, or its records are lost")
-        } else if origin == Origin::Ours && self.is_emptied(partition) {
+        } else if origin == TopicOrigin::Native && self.has_lost_all_files(partition) {
             missing("all segments of the partition are missing: restore them, or their records are lost")
         } else {
-            let Opening { place: TopicPlace { disk, dir, .. }, kafkas, report, .. } = self;
+            let TopicLoader { layout: DirectoryLayout { disk, dir, .. }, kafka_checkpoints, report, .. } = self;
             let load = || KafkaCheckpoints::load(&**disk, dir, &mut report.damaged_files);
-            Log::open_known(place, self.left_by, || kafkas.get_or_insert_with(load).of(partition))
+            Log::open_with_imported(log_context, self.previous_exit, || {
+                kafka_checkpoints.get_or_insert_with(load).for_partition(partition)
+            })
         };
         match opened {
             Ok((log, recovery)) => {
@@ -300,9 +304,9 @@ impl<'a> Opening<'a> {
 
     /// Returns whether a log has lost both its segments and its checkpoint, so that opening it would not detect the
     /// loss. Returns false on I/O errors, which opening the log reports.
-    fn is_emptied(&self, partition: &TopicPartition) -> bool {
+    fn has_lost_all_files(&self, partition: &TopicPartition) -> bool {
         let has_checkpoint = || {
-            let loaded = Checkpoint::load(&*self.place.disk, &self.place.partition_dir(partition));
+            let loaded = Checkpoint::load(&*self.layout.disk, &self.layout.partition_dir(partition));
             !matches!(loaded, Ok((None, _)))
         };
         !self.has_segment(partition).unwrap_or(true) && !has_checkpoint()
@@ -311,7 +315,7 @@ impl<'a> Opening<'a> {
     /// Returns whether a partition directory contains a segment or a `.swap` file that will become one. Checks for
     /// segment 0 first, which usually avoids a listing.
     fn has_segment(&self, partition: &TopicPartition) -> Result<bool> {
-        let (dir, disk) = (self.place.partition_dir(partition), &*self.place.disk);
+        let (dir, disk) = (self.layout.partition_dir(partition), &*self.layout.disk);
         if disk.entry(&segment_path(&dir, 0, SegmentFile::Log)).is_ok() {
             return Ok(true);
         }
@@ -325,27 +329,27 @@ impl<'a> Opening<'a> {
 
     /// Handles partition directories without a topic file: imports them if they contain logs, and otherwise ignores
     /// them. They are not from `create`, whose topic file exists from before the first directory until after the last.
-    fn open_without_file(&mut self, name: &str, there: &[i32]) -> Result<Option<Topic>> {
-        if self.place.is_unfinished_creation(name, there) {
-            for partition in there.iter().map(|number| TopicPartition::new(name, *number)) {
+    fn open_without_file(&mut self, name: &str, existing: &[i32]) -> Result<Option<Topic>> {
+        if self.layout.is_unfinished_creation(name, existing) {
+            for partition in existing.iter().map(|number| TopicPartition::new(name, *number)) {
                 // A directory that cannot be removed is not imported either. The next creation replaces it.
-                let is_gone = self.place.disk.remove_dir(&self.place.partition_dir(&partition)).is_ok();
-                let names = if is_gone { &mut self.report.removed } else { &mut self.report.ignored };
+                let is_removed = self.layout.disk.remove_dir(&self.layout.partition_dir(&partition)).is_ok();
+                let names = if is_removed { &mut self.report.removed } else { &mut self.report.ignored };
                 names.push(partition.to_string());
             }
             return Ok(None);
         }
-        if let Some(file) = self.place.file_of_logs(name, there)? {
-            return self.adopt(name, &file, there).map(Some);
+        if let Some(file) = self.layout.infer_topic_file(name, existing)? {
+            return self.import_topic(name, &file, existing).map(Some);
         }
-        let ignored = there.iter().map(|number| TopicPartition::new(name, *number).to_string());
+        let ignored = existing.iter().map(|number| TopicPartition::new(name, *number).to_string());
         self.report.ignored.extend(ignored);
         Ok(None)
     }
 
-    fn adopt(&mut self, name: &str, file: &TopicFile, there: &[i32]) -> Result<Topic> {
-        let topic = self.open_topic(name, file, there, Origin::Elsewhere);
-        for number in there {
+    fn import_topic(&mut self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<Topic> {
+        let topic = self.open_topic(name, file, existing, TopicOrigin::Imported);
+        for number in existing {
             // Fail if an empty partition could not be initialized. With a topic file, it would look as if its segments
             // were lost.
             let partition = TopicPartition::new(name, *number);
@@ -353,7 +357,7 @@ impl<'a> Opening<'a> {
                 topic.partition(*number)?.log()?;
             }
         }
-        self.place.write_topic_file(name, file)?;
+        self.layout.write_topic_file(name, file)?;
         self.report.adopted.push(name.to_owned());
         Ok(topic)
     }

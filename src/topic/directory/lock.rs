@@ -6,37 +6,37 @@ use std::path::Path;
 use super::file_names::{LOCK, META_PROPERTIES};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::sys::{Disk, HeldDirectory, LockFailure, LockFiles};
+use crate::sys::{Disk, LockFailure, LockFiles, PinnedDirectory};
 
 /// A handle to a data directory, and its lock once taken. It refers to the same directory until it is dropped, even if
 /// the path is later changed.
 #[derive(Debug)]
-pub(crate) struct DirectoryHold(Arc<HeldDirectory>);
+pub(crate) struct DataDirectoryLock(Arc<PinnedDirectory>);
 
-impl DirectoryHold {
+impl DataDirectoryLock {
     /// Opens the directory at `path`, and makes `disk` resolve paths inside it through this handle. Changes nothing on
     /// disk.
     pub(crate) fn open(path: &Path, disk: &dyn Disk) -> Result<Self> {
         // `meta.properties` serves as a second lock file, because every data directory has it and it is never replaced.
-        let held = HeldDirectory::open(path, LockFiles { lock: LOCK, mark: META_PROPERTIES });
+        let held = PinnedDirectory::open(path, LockFiles { lock: LOCK, marker: META_PROPERTIES });
         let held = Arc::new(held.map_err(|error| Error::io("open the data directory", path, error))?);
-        disk.hold(&held);
-        Ok(DirectoryHold(held))
+        disk.pin_directory(&held);
+        Ok(DataDirectoryLock(held))
     }
 
     /// Locks the directory, and creates the lock file if it is missing. `map_error` converts an I/O error, given the
     /// operation and the path.
-    pub(crate) fn lock(&self, refused: impl FnOnce(&'static str, &Path, io::Error) -> Error) -> Result<()> {
+    pub(crate) fn lock(&self, map_error: impl FnOnce(&'static str, &Path, io::Error) -> Error) -> Result<()> {
         let path = self.0.path();
         self.0.lock().map_err(|failure| match failure {
             LockFailure::Held(pid) => Error::new(ErrorKind::DirectoryLocked { directory: path.to_owned(), pid }),
-            LockFailure::Io(error) => refused("lock the data directory", &path.join(LOCK), error),
+            LockFailure::Io(error) => map_error("lock the data directory", &path.join(LOCK), error),
         })
     }
 
     /// Also locks `meta.properties`. Call this if that file was created after the directory was locked.
-    pub(crate) fn lock_mark(&self) {
-        self.0.lock_mark();
+    pub(crate) fn lock_meta_properties(&self) {
+        self.0.lock_marker();
     }
 
     /// Releases the lock early. Dropping the handle also releases it.
@@ -45,7 +45,7 @@ impl DirectoryHold {
     }
 }
 
-impl Drop for DirectoryHold {
+impl Drop for DataDirectoryLock {
     fn drop(&mut self) {
         self.release();
     }

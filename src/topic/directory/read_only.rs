@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::file_names::topic_of_file;
 use super::import::partition_directories;
 use super::kafka_checkpoints::KafkaCheckpoints;
-use super::layout::TopicPlace;
+use super::layout::DirectoryLayout;
 use super::topic_file::{TopicFile, TopicState};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
@@ -19,7 +19,7 @@ use crate::topic::partition::Partition;
 use crate::topic::topic::TopicDescription;
 use crate::types::TopicPartition;
 
-impl TopicPlace {
+impl DirectoryLayout {
     /// Describes the current topics, sorted by name. Topics that are being created or deleted are omitted.
     pub(crate) fn describe_all(&self) -> Result<Vec<TopicDescription>> {
         let found = self.find_all()?.into_iter();
@@ -46,39 +46,41 @@ impl TopicPlace {
 
     /// Opens a partition for reading.
     pub(crate) fn open_read_only(&self, name: &TopicPartition) -> Result<Arc<Partition>> {
-        let Found { file, has_file } = self.find_topic(name.topic())?;
+        let DiscoveredTopic { file, has_file } = self.find_topic(name.topic())?;
         if !(0..file.partitions).contains(&name.partition()) {
             let (topic, partition) = (name.topic().to_owned(), Some(name.partition()));
             return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition }));
         }
-        if !file.is_made(name.partition()) {
-            return Ok(self.partition_not_made(name, &file));
+        if !file.is_materialized(name.partition()) {
+            return Ok(self.unmaterialized_partition(name, &file));
         }
-        let log = Log::open_read_only(self.log_place(name, &file.config))?;
-        if !has_file && let Some(known) = KafkaCheckpoints::load(&*self.disk, &self.dir, &mut Vec::new()).of(name) {
+        let log = Log::open_read_only(self.log_context(name, &file.config))?;
+        if !has_file
+            && let Some(known) = KafkaCheckpoints::load(&*self.disk, &self.dir, &mut Vec::new()).for_partition(name)
+        {
             log.hide_below(known.log_start);
         }
         Ok(self.partition(name, file.id, Ok(log)))
     }
 
-    fn find_topic(&self, name: &str) -> Result<Found> {
+    fn find_topic(&self, name: &str) -> Result<DiscoveredTopic> {
         let unknown = || Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None });
         if topic_of_file(&format!("{name}.topic")) != Some(name) {
             return Err(unknown()); // an invalid topic name must not be used in a path
         }
-        if self.finds_another_case(name)? {
+        if self.matches_other_case(name)? {
             return Err(unknown());
         }
-        let there = || {
+        let existing = || {
             let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
             Ok(partition_directories(&entries).remove(name).unwrap_or_default())
         };
-        self.look_for(name, there)?.ok_or_else(unknown)
+        self.look_up_topic(name, existing)?.ok_or_else(unknown)
     }
 
     /// Returns whether `name` would match a different topic's file on a case-insensitive file system, such as `orders`
-    /// for `Orders`.
-    fn finds_another_case(&self, name: &str) -> Result<bool> {
+    /// for `SyncQueue`.
+    fn matches_other_case(&self, name: &str) -> Result<bool> {
         if self.disk.entry(&self.dir.join(format!("{name}.TOPIC"))).is_err() {
             return Ok(false); // no case-insensitive match, so skip the directory listing
         }
@@ -88,49 +90,57 @@ impl TopicPlace {
     }
 
     /// Returns each candidate topic name in the directory with the result of looking it up, sorted by name.
-    fn find_all(&self) -> Result<Vec<(String, Result<Option<Found>>)>> {
+    fn find_all(&self) -> Result<Vec<(String, Result<Option<DiscoveredTopic>>)>> {
         let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
         let mut names = partition_directories(&entries);
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
             names.extend(topic_of_file(&entry.name).map(|name| (name, Vec::new())));
         }
-        Ok(names.into_iter().map(|(name, there)| (name.to_owned(), self.look_for(name, || Ok(there)))).collect())
+        Ok(names
+            .into_iter()
+            .map(|(name, existing)| (name.to_owned(), self.look_up_topic(name, || Ok(existing))))
+            .collect())
     }
 
     /// Looks up a live topic by its topic file, or else by its partition directories, whose numbers `existing` returns.
-    fn look_for(&self, name: &str, there: impl FnOnce() -> Result<Vec<i32>>) -> Result<Option<Found>> {
+    fn look_up_topic(
+        &self,
+        name: &str,
+        existing: impl FnOnce() -> Result<Vec<i32>>,
+    ) -> Result<Option<DiscoveredTopic>> {
         let by_file = || match self.read_topic_file(name) {
             Ok((file, _)) => Ok(Some(file)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
         };
-        let live = |file: TopicFile| (file.state == TopicState::Live).then_some(Found { file, has_file: true });
+        let live =
+            |file: TopicFile| (file.state == TopicState::Live).then_some(DiscoveredTopic { file, has_file: true });
         if let Some(file) = by_file()? {
             return Ok(live(file));
         }
-        let there = there()?;
-        if there.is_empty() || self.is_unfinished_creation(name, &there) {
+        let existing = existing()?;
+        if existing.is_empty() || self.is_unfinished_creation(name, &existing) {
             return Ok(None);
         }
-        let file = self.file_of_logs(name, &there);
+        let file = self.infer_topic_file(name, &existing);
         // Read the topic file again. A concurrent creation writes it before the directories, so if it is still missing,
         // they were imported.
         match (by_file()?, file) {
             (Some(file), _) => Ok(live(file)),
             (None, Err(error)) if error.is_not_found() => Ok(None), // deleted concurrently
-            (None, file) => Ok(file?.map(|file| Found { file, has_file: false })),
+            (None, file) => Ok(file?.map(|file| DiscoveredTopic { file, has_file: false })),
         }
     }
 }
 
 /// A live topic that was found in the directory.
-struct Found {
+struct DiscoveredTopic {
     file: TopicFile,
     /// Whether `file` was read from disk, as opposed to inferred from the partition directories.
     has_file: bool,
 }
 
-impl Found {
+impl DiscoveredTopic {
     fn describe(self, name: &str) -> TopicDescription {
         let TopicFile { id, partitions, config, .. } = self.file;
         TopicDescription::new(name.into(), id, partitions, config)

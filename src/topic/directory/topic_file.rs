@@ -37,7 +37,7 @@ pub(crate) struct TopicFile {
     pub(crate) id: Uuid,
     pub(crate) partitions: i32,
     /// The partitions that have a directory, or `None` if all do. An unlisted partition has never had a record.
-    pub(crate) made: Option<BTreeSet<i32>>,
+    pub(crate) materialized: Option<BTreeSet<i32>>,
     pub(crate) config: TopicConfig,
 }
 
@@ -55,17 +55,18 @@ pub(crate) enum TopicState {
 impl TopicFile {
     /// Returns whether the partition is in range and materialized. If so, a missing directory means that its records
     /// are lost.
-    pub(crate) fn is_made(&self, partition: i32) -> bool {
-        (0..self.partitions).contains(&partition) && self.made.as_ref().is_none_or(|made| made.contains(&partition))
+    pub(crate) fn is_materialized(&self, partition: i32) -> bool {
+        (0..self.partitions).contains(&partition)
+            && self.materialized.as_ref().is_none_or(|materialized| materialized.contains(&partition))
     }
 
     /// Returns this file with `partition` added to the materialized partitions.
-    pub(in crate::topic) fn with_made(mut self, partition: i32) -> Self {
-        if let Some(made) = &mut self.made {
-            made.insert(partition);
+    pub(in crate::topic) fn with_materialized(mut self, partition: i32) -> Self {
+        if let Some(materialized) = &mut self.materialized {
+            materialized.insert(partition);
         }
-        let is_all = |made: &BTreeSet<i32>| i32::try_from(made.len()) == Ok(self.partitions);
-        self.made = self.made.take().filter(|made| !is_all(made));
+        let is_all = |materialized: &BTreeSet<i32>| i32::try_from(materialized.len()) == Ok(self.partitions);
+        self.materialized = self.materialized.take().filter(|materialized| !is_all(materialized));
         self
     }
 
@@ -76,11 +77,11 @@ impl TopicFile {
             TopicState::Live => "",
             TopicState::Deleting => "state=deleting\n",
         };
-        let id = id_text(self.id);
+        let id = encode_topic_id(self.id);
         let mut text = format!("version=1\n{state}topic.id={id}\npartitions={}\n", self.partitions);
-        if let Some(made) = &self.made {
-            text += MADE;
-            for partition in made {
+        if let Some(materialized) = &self.materialized {
+            text += MATERIALIZED_PREFIX;
+            for partition in materialized {
                 _ = write!(text, " {partition}");
             }
             text.push('\n');
@@ -95,7 +96,7 @@ impl TopicFile {
 
     /// Parses a topic file. The error describes why it is invalid.
     pub(crate) fn from_text(text: &str) -> Result<Self, String> {
-        let body = whole_body(text)?;
+        let body = verified_body(text)?;
         let properties: Vec<_> = body.lines().filter_map(|line| line.split_once('=')).collect();
         let value = |key: &str| properties.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         match value("version") {
@@ -113,28 +114,30 @@ impl TopicFile {
             .and_then(|count| count.parse().ok())
             .filter(|count| (1..=MAX_PARTITIONS).contains(count))
             .ok_or("the number of partitions is missing or out of range")?;
-        let made = body.lines().find_map(|line| line.strip_prefix(MADE)).map(|made| {
+        let materialized = body.lines().find_map(|line| line.strip_prefix(MATERIALIZED_PREFIX)).map(|materialized| {
             let number = |text: &str| text.parse().ok().filter(|number| (0..partitions).contains(number));
-            made.split_whitespace().map(number).collect::<Option<BTreeSet<i32>>>()
+            materialized.split_whitespace().map(number).collect::<Option<BTreeSet<i32>>>()
         });
         Ok(TopicFile {
             state,
             id: value("topic.id").and_then(parse_id).ok_or("the topic id is missing")?,
             partitions,
-            made: made.map(|made| made.ok_or("the list of materialized partitions is invalid")).transpose()?,
+            materialized: materialized
+                .map(|materialized| materialized.ok_or("the list of materialized partitions is invalid"))
+                .transpose()?,
             config: TopicConfig::from_properties(settings).map_err(|error| error.to_string())?,
         })
     }
 
     /// Returns the version of a file that has a valid checksum but an unsupported version. Such a file is not corrupt.
-    pub(crate) fn foreign_version(text: &str) -> Option<&str> {
-        let mut lines = whole_body(text).ok()?.lines();
+    pub(crate) fn unsupported_version(text: &str) -> Option<&str> {
+        let mut lines = verified_body(text).ok()?.lines();
         lines.find_map(|line| line.strip_prefix("version=")).filter(|version| *version != "1")
     }
 }
 
 /// Verifies the checksum line, and returns the text before it.
-fn whole_body(text: &str) -> Result<&str, String> {
+fn verified_body(text: &str) -> Result<&str, String> {
     let (body, crc) = text.rsplit_once("crc32=").ok_or("the checksum is missing")?;
     let crc = crc.strip_suffix('\n').filter(|crc| crc.len() == 8).and_then(|crc| u32::from_str_radix(crc, 16).ok());
     if crc != Some(crc32fast::hash(body.as_bytes())) {
@@ -144,24 +147,25 @@ fn whole_body(text: &str) -> Result<&str, String> {
 }
 
 /// The prefix of the line that lists the materialized partitions.
-const MADE: &str = "made:";
+const MATERIALIZED_PREFIX: &str = "made:";
 
 const OWN_KEYS: [&str; 4] = ["version", "state", "topic.id", "partitions"];
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// Encodes a topic id as 22 characters of URL-safe base64 without padding, like Kafka's `Uuid.toString`.
-pub(crate) fn id_text(id: Uuid) -> String {
+pub(crate) fn encode_topic_id(id: Uuid) -> String {
     // 22 characters hold 132 bits, so the 128 bits of the id are followed by four zero bits.
     let bits = id.as_u128();
-    let sextet = |at: u32| if at == 21 { bits << 4 } else { bits >> (122 - 6 * at) } & 63;
-    (0..22).filter_map(|at| ALPHABET.get(sextet(at) as usize)).map(|byte| char::from(*byte)).collect()
+    let sextet = |index: u32| if index == 21 { bits << 4 } else { bits >> (122 - 6 * index) } & 63;
+    (0..22).filter_map(|index| ALPHABET.get(sextet(index) as usize)).map(|byte| char::from(*byte)).collect()
 }
 
-/// Parses the output of [`id_text`]. The nil UUID is rejected.
+/// Parses the output of [`encode_topic_id`]. The nil UUID is rejected.
 pub(crate) fn parse_id(text: &str) -> Option<Uuid> {
-    let sextets = text.bytes().map(|byte| ALPHABET.iter().position(|letter| *letter == byte).map(|at| at as u128));
-    let bits = sextets.enumerate().try_fold(0u128, |bits, (at, sextet)| match at {
+    let sextets =
+        text.bytes().map(|byte| ALPHABET.iter().position(|letter| *letter == byte).map(|index| index as u128));
+    let bits = sextets.enumerate().try_fold(0u128, |bits, (index, sextet)| match index {
         0..=20 => Some(bits << 6 | sextet?),
         21 => sextet.filter(|sextet| sextet & 15 == 0).map(|sextet| bits << 2 | sextet >> 4),
         _ => None,
@@ -171,7 +175,7 @@ pub(crate) fn parse_id(text: &str) -> Option<Uuid> {
 
 /// Returns the content of Kafka's `partition.metadata` for this topic id.
 pub(crate) fn partition_metadata(id: Uuid) -> String {
-    format!("version: 0\ntopic_id: {}", id_text(id))
+    format!("version: 0\ntopic_id: {}", encode_topic_id(id))
 }
 
 /// Parses the topic id from the content of a `partition.metadata` file.
@@ -187,7 +191,7 @@ mod tests {
     fn sample() -> TopicFile {
         let id = Uuid::from_u128(0x00112233_4455_6677_8899_aabbccddeeff);
         let config = TopicConfig::new().segment_bytes(1 << 20).flush_interval(Duration::from_millis(77));
-        TopicFile { state: TopicState::Live, id, partitions: 4, made: None, config }
+        TopicFile { state: TopicState::Live, id, partitions: 4, materialized: None, config }
     }
 
     #[test]
@@ -203,11 +207,11 @@ mod tests {
 
     #[test]
     fn materialized_partition_list_round_trips_and_is_validated() {
-        let mut file = TopicFile { made: Some(BTreeSet::new()), ..sample() };
+        let mut file = TopicFile { materialized: Some(BTreeSet::new()), ..sample() };
         for number in [3, 0, 3, 2] {
-            assert!(!file.is_made(1));
-            file = TopicFile::from_text(&file.with_made(number).to_text()).unwrap();
-            assert!(file.is_made(number));
+            assert!(!file.is_materialized(1));
+            file = TopicFile::from_text(&file.with_materialized(number).to_text()).unwrap();
+            assert!(file.is_materialized(number));
         }
         let text = file.to_text();
         assert!(text.contains("\npartitions=4\nmade: 0 2 3\n"), "{text}");
@@ -217,7 +221,7 @@ mod tests {
             assert!(TopicFile::from_text(&text).unwrap_err().contains("materialized partitions"), "{other}");
         }
         assert_eq!(
-            file.with_made(1).to_text(),
+            file.with_materialized(1).to_text(),
             sample().to_text(),
             "a fully materialized topic should use the first release's format"
         );
@@ -228,16 +232,16 @@ mod tests {
         let with_sum = |body: &str| format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()));
         let text = sample().to_text();
         let body = text.rsplit_once("crc32=").unwrap().0;
-        assert_eq!(TopicFile::foreign_version(&text), None);
+        assert_eq!(TopicFile::unsupported_version(&text), None);
         for count in ["0", "-1", "10001", "2147483647", "x"] {
             let text = with_sum(&body.replace("partitions=4", &format!("partitions={count}")));
             assert!(TopicFile::from_text(&text).unwrap_err().contains("number of partitions"), "{count}");
         }
         TopicFile::from_text(&with_sum(&body.replace("partitions=4", "partitions=10000"))).unwrap();
         let newer = with_sum(&body.replace("version=1", "version=2"));
-        assert_eq!(TopicFile::foreign_version(&newer), Some("2"));
+        assert_eq!(TopicFile::unsupported_version(&newer), Some("2"));
         TopicFile::from_text(&newer).unwrap_err();
-        assert_eq!(TopicFile::foreign_version(&newer[1..]), None, "damaged");
+        assert_eq!(TopicFile::unsupported_version(&newer[1..]), None, "damaged");
     }
 
     #[test]
@@ -246,9 +250,9 @@ mod tests {
         for len in 0..text.len() {
             TopicFile::from_text(&text[..len]).unwrap_err();
         }
-        for at in 0..text.len() {
+        for index in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
-            bytes[at] ^= 1;
+            bytes[index] ^= 1;
             TopicFile::from_text(std::str::from_utf8(&bytes).unwrap()).unwrap_err();
         }
     }
@@ -256,7 +260,7 @@ mod tests {
     #[test]
     fn topic_id_encoding_matches_kafka() {
         // Computed with Java: new Uuid(0x0011223344556677L, 0x8899aabbccddeeffL).toString()
-        assert_eq!(id_text(sample().id), "ABEiM0RVZneImaq7zN3u_w");
+        assert_eq!(encode_topic_id(sample().id), "ABEiM0RVZneImaq7zN3u_w");
         assert_eq!(parse_id("ABEiM0RVZneImaq7zN3u_w"), Some(sample().id));
         for wrong in
             ["", "AAAAAAAAAAAAAAAAAAAAAA", "ABEiM0RVZneImaq7zN3u_x", "ABEiM0RVZneImaq7zN3u_", "ABEiM0RVZneImaq7zN3u/w"]

@@ -14,8 +14,8 @@ use crate::types::TopicPartition;
 
 /// Returns the path of the redundant copy of `file`, or `None` if no partition is materialized.
 pub(crate) fn topic_copy_path(directory: &Path, topic: &str, file: &TopicFile) -> Option<PathBuf> {
-    let first = (0..file.partitions).find(|number| file.is_made(*number))?;
-    Some(path(directory, topic, first))
+    let first = (0..file.partitions).find(|number| file.is_materialized(*number))?;
+    Some(copy_path_in_partition(directory, topic, first))
 }
 
 /// Reads the redundant copy, for use when the topic file is unreadable. Older releases add partitions without updating
@@ -24,14 +24,19 @@ pub(crate) fn read_topic_copy(disk: &dyn Disk, directory: &Path, topic: &str) ->
     let names = disk.names(directory).ok()?;
     let found = names.iter().filter_map(|name| parse_partition_dir(name));
     let numbers: BTreeSet<_> = found.filter(|(name, _)| *name == topic).map(|(_, number)| number).collect();
-    let read = |number: &i32| TopicFile::from_text(&read_text(disk, &path(directory, topic, *number)).ok()?).ok();
+    let read = |number: &i32| {
+        TopicFile::from_text(&read_text(disk, &copy_path_in_partition(directory, topic, *number)).ok()?).ok()
+    };
     let mut file = numbers.iter().find_map(read)?;
     for number in numbers {
         let dir = directory.join(TopicPartition::new(topic, number).to_string());
         let id = read_text(disk, &dir.join(PARTITION_METADATA)).ok().and_then(|text| id_in_partition_metadata(&text));
-        if !file.is_made(number) && id == Some(file.id) && is_leftover(disk, &dir, None).is_ok_and(|is_one| !is_one) {
+        if !file.is_materialized(number)
+            && id == Some(file.id)
+            && is_leftover(disk, &dir, None).is_ok_and(|is_creation_leftover| !is_creation_leftover)
+        {
             file.partitions = file.partitions.max(number.saturating_add(1).min(MAX_PARTITIONS));
-            file = file.with_made(number);
+            file = file.with_materialized(number);
         }
     }
     Some(file)
@@ -44,24 +49,24 @@ pub(crate) fn count_partitions(
     disk: &dyn Disk,
     directory: &Path,
     topic: &str,
-    there: &[i32],
+    existing: &[i32],
 ) -> (i32, Option<BTreeSet<i32>>) {
-    let count = there.iter().max().map_or(0, |highest| highest.saturating_add(1));
-    if !is_internal(topic) || there.is_empty() {
+    let count = existing.iter().max().map_or(0, |highest| highest.saturating_add(1));
+    if !is_internal(topic) || existing.is_empty() {
         return (count, None);
     }
     let known = match read_topic_copy(disk, directory, topic) {
         Some(copy) => copy.partitions,
         _ if topic == SCHEDULE_TOPIC => SCHEDULE_PARTITIONS,
-        None if there.len() < usize::try_from(count).unwrap_or(0) => OFFSETS_PARTITIONS,
+        None if existing.len() < usize::try_from(count).unwrap_or(0) => OFFSETS_PARTITIONS,
         None => 0,
     };
-    (count.max(known), Some(there.iter().copied().collect()))
+    (count.max(known), Some(existing.iter().copied().collect()))
 }
 
 /// The default partition count of the offsets topic, as in Kafka.
 const OFFSETS_PARTITIONS: i32 = 50;
 
-fn path(directory: &Path, topic: &str, partition: i32) -> PathBuf {
+fn copy_path_in_partition(directory: &Path, topic: &str, partition: i32) -> PathBuf {
     directory.join(TopicPartition::new(topic, partition).to_string()).join(TOPIC_COPY)
 }

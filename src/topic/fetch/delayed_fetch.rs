@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::options::FetchOptions;
 use crate::config::IsolationLevel;
 use crate::error::Result;
-use crate::log::{FetchBudget, Fetched, Stop};
+use crate::log::{FetchBudget, FetchStop, Fetched};
 use crate::sync::{Arc, AtomicU64, Ordering};
 use crate::topic::partition::Partition;
 use crate::types::Offset;
@@ -28,7 +28,7 @@ pub(crate) struct FetchLimits {
 
 impl FetchLimits {
     /// Counts a consumer position that was reset because it was past the log end.
-    pub(crate) fn note_position_above_end(&self) {
+    pub(crate) fn record_position_above_end(&self) {
         self.positions_above_end.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -37,9 +37,9 @@ impl FetchLimits {
 ///
 /// The rules follow Kafka's `ReplicaManager.readFromLog`.
 #[derive(Debug)]
-pub(crate) struct Look {
+pub(crate) struct FetchPass {
     /// The remaining budget in bytes.
-    left: usize,
+    remaining: usize,
     /// Whether the next batch is returned even if it exceeds the budget. This holds until the pass has returned data.
     at_least_one: bool,
     /// Bytes still needed to reach `min_bytes`.
@@ -48,10 +48,10 @@ pub(crate) struct Look {
     is_final: bool,
 }
 
-impl Look {
+impl FetchPass {
     pub(crate) fn new(options: &FetchOptions, limits: &FetchLimits) -> Self {
-        let left = options.max_bytes.min(limits.bytes_max);
-        Look { left, at_least_one: true, missing: options.min_bytes.min(left), is_final: false }
+        let remaining = options.max_bytes.min(limits.bytes_max);
+        FetchPass { remaining, at_least_one: true, missing: options.min_bytes.min(remaining), is_final: false }
     }
 
     /// Reads one partition, and charges the result to the budget.
@@ -60,7 +60,7 @@ impl Look {
         self.read_within(options.max_partition_bytes, partition, offset, options.isolation_level)
     }
 
-    /// Like [`read`](Look::read), but with `bytes_max` as the limit for this partition.
+    /// Like [`read`](FetchPass::read), but with `bytes_max` as the limit for this partition.
     #[inline]
     pub(super) fn read_within(
         &mut self,
@@ -69,7 +69,7 @@ impl Look {
         offset: Offset,
         level: IsolationLevel,
     ) -> Result<Fetched> {
-        let limit = bytes_max.min(self.left);
+        let limit = bytes_max.min(self.remaining);
         let crosses_segments = partition.fetch_limits().crosses_segments;
         let budget = FetchBudget { bytes_max: limit, at_least_one: self.at_least_one, crosses_segments };
         let fetched = partition.fetch_now(offset, level, budget);
@@ -77,11 +77,11 @@ impl Look {
             Ok(fetched) => {
                 let len = fetched.len();
                 self.at_least_one &= len == 0;
-                self.left = self.left.saturating_sub(len);
+                self.remaining = self.remaining.saturating_sub(len);
                 // Count the whole limit if the read stopped at it, because waiting would not make the result larger.
-                let counts = if fetched.stop() == Stop::Budget { len.max(limit) } else { len };
-                self.missing = self.missing.saturating_sub(counts);
-                self.is_final |= fetched.stop() == Stop::Damage;
+                let counted = if fetched.stop() == FetchStop::Budget { len.max(limit) } else { len };
+                self.missing = self.missing.saturating_sub(counted);
+                self.is_final |= fetched.stop() == FetchStop::Damage;
             }
             Err(_) => self.is_final = true,
         }
@@ -97,12 +97,12 @@ impl Look {
 
 /// A waiting fetch, whose waiter is registered with each of its partitions. Dropping it unregisters the waiter.
 #[derive(Debug)]
-pub(crate) struct Parked<P: Borrow<Partition>> {
+pub(crate) struct DelayedFetch<P: Borrow<Partition>> {
     waiter: Arc<Waiter>,
     partitions: Vec<P>,
 }
 
-impl<P: Borrow<Partition>> Parked<P> {
+impl<P: Borrow<Partition>> DelayedFetch<P> {
     /// Registers `waiter` to be woken when `missing` more bytes are visible after the results in `found`, or when a
     /// partition fails, closes, or deletes the fetch offset.
     ///
@@ -114,26 +114,26 @@ impl<P: Borrow<Partition>> Parked<P> {
         missing: usize,
     ) -> Self {
         let missing = i64::try_from(missing).unwrap_or(i64::MAX);
-        let places: Vec<_> = found.into_iter().map(|(partition, found)| Place::new(partition, found)).collect();
-        waiter.expect(missing);
-        let is_alone = places.len() == 1;
-        for place in &places {
-            let waiters = place.partition.borrow().fetches();
-            match place.from {
+        let waits: Vec<_> = found.into_iter().map(|(partition, found)| PartitionWait::new(partition, found)).collect();
+        waiter.expect_progress(missing);
+        let is_single_partition = waits.len() == 1;
+        for wait in &waits {
+            let waiters = wait.partition.borrow().fetches();
+            match wait.from {
                 // Wake on any progress, because a small transaction marker can make any amount of data readable.
-                Some(from) if place.is_held => waiters.add(from.saturating_add(1), waiter),
-                Some(from) if is_alone => waiters.add(from.saturating_add(missing), waiter),
-                Some(from) => waiters.add_part(from, waiter),
-                None => waiters.add_for_all(waiter),
+                Some(from) if wait.is_blocked_by_transaction => waiters.add(from.saturating_add(1), waiter),
+                Some(from) if is_single_partition => waiters.add(from.saturating_add(missing), waiter),
+                Some(from) => waiters.add_cumulative(from, waiter),
+                None => waiters.add_without_target(waiter),
             }
         }
         // Report bytes that arrived since the read as an append would. Comparing them with `missing` is not enough,
         // because they must add up with later appends to other partitions.
-        places.iter().for_each(Place::take_note);
-        if places.iter().any(Place::has_news) {
+        waits.iter().for_each(PartitionWait::report_visible_end);
+        if waits.iter().any(PartitionWait::must_complete) {
             waiter.wake();
         }
-        Parked { waiter: Arc::clone(waiter), partitions: places.into_iter().map(|place| place.partition).collect() }
+        DelayedFetch { waiter: Arc::clone(waiter), partitions: waits.into_iter().map(|wait| wait.partition).collect() }
     }
 
     pub(crate) fn waiter(&self) -> &Arc<Waiter> {
@@ -141,7 +141,7 @@ impl<P: Borrow<Partition>> Parked<P> {
     }
 }
 
-impl<P: Borrow<Partition>> Drop for Parked<P> {
+impl<P: Borrow<Partition>> Drop for DelayedFetch<P> {
     fn drop(&mut self) {
         let partitions =
             self.partitions.iter().map(Borrow::borrow).filter(|partition| partition.check_process().is_ok());
@@ -152,38 +152,40 @@ impl<P: Borrow<Partition>> Drop for Parked<P> {
 }
 
 /// The condition that a fetch waits for in one partition.
-struct Place<P> {
+struct PartitionWait<P> {
     partition: P,
     offset: Offset,
     /// The byte position after the data already read, from which new bytes count. `None` if new data would not be
     /// returned.
     from: Option<i64>,
     /// Whether the read stopped at an open transaction.
-    is_held: bool,
+    is_blocked_by_transaction: bool,
 }
 
-impl<P: Borrow<Partition>> Place<P> {
+impl<P: Borrow<Partition>> PartitionWait<P> {
     fn new(partition: P, found: Option<&Fetched>) -> Self {
-        let Some(found) = found else { return Place { partition, offset: Offset::MAX, from: None, is_held: false } };
-        let is_held = found.stop() == Stop::Transaction;
-        let from = Some(found.position()).filter(|_| is_held || found.stop() == Stop::End);
-        Place { partition, offset: found.offset(), from, is_held }
+        let Some(found) = found else {
+            return PartitionWait { partition, offset: Offset::MAX, from: None, is_blocked_by_transaction: false };
+        };
+        let is_blocked_by_transaction = found.stop() == FetchStop::Transaction;
+        let from = Some(found.position()).filter(|_| is_blocked_by_transaction || found.stop() == FetchStop::End);
+        PartitionWait { partition, offset: found.offset(), from, is_blocked_by_transaction }
     }
 
     /// Reports the partition's current visible end to its waiting fetches, as an append does.
-    fn take_note(&self) {
+    fn report_visible_end(&self) {
         let partition = self.partition.borrow();
-        if let Some(log) = partition.opened().filter(|_| self.from.is_some()) {
+        if let Some(log) = partition.opened_log().filter(|_| self.from.is_some()) {
             partition.fetches().wake(log.visible_end().position);
         }
     }
 
     /// Returns whether the wait must end regardless of new data: the partition has failed or closed, or the offset is
     /// below the log start.
-    fn has_news(&self) -> bool {
+    fn must_complete(&self) -> bool {
         let partition = self.partition.borrow();
         let is_below_start = |log: &crate::log::Log| self.offset < log.log_start();
-        partition.check_goes_on().is_err() || partition.opened().is_some_and(is_below_start)
+        partition.check_active().is_err() || partition.opened_log().is_some_and(is_below_start)
     }
 }
 
@@ -210,9 +212,9 @@ impl Partition {
     /// If nothing is left to read and no more records can arrive, the call fails instead of waiting. It returns
     /// [`Closed`](crate::ErrorKind::Closed) if the broker is closed, or the error that prevents appends to the log.
     pub fn fetch(&self, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
-        let mut look = Look::new(options, self.fetch_limits());
-        let fetched = look.read(self, offset, options)?;
-        match look.missing() {
+        let mut pass = FetchPass::new(options, self.fetch_limits());
+        let fetched = pass.read(self, offset, options)?;
+        match pass.missing() {
             Some(missing) if !options.max_wait.is_zero() => self.wait_for_more(fetched, missing, offset, options),
             _ => Ok(fetched),
         }
@@ -259,18 +261,18 @@ impl Partition {
         let deadline = self.clock().instant().checked_add(options.max_wait);
         let waiter = Arc::new(Waiter::default());
         loop {
-            if let Err(error) = self.check_goes_on() {
+            if let Err(error) = self.check_active() {
                 return if fetched.is_empty() { Err(error) } else { Ok(fetched) };
             }
-            let parked = Parked::new(&waiter, [(self, Some(&fetched))], missing);
-            let until = self.next_look(deadline);
+            let parked = DelayedFetch::new(&waiter, [(self, Some(&fetched))], missing);
+            let until = self.next_poll_time(deadline);
             waiter.wait_until(until);
             drop(parked);
-            let is_over = deadline.is_some_and(|deadline| deadline <= self.clock().instant());
-            let mut look = Look::new(options, self.fetch_limits());
-            fetched = look.read(self, offset, options)?;
-            match look.missing() {
-                Some(still) if !is_over => missing = still,
+            let is_expired = deadline.is_some_and(|deadline| deadline <= self.clock().instant());
+            let mut pass = FetchPass::new(options, self.fetch_limits());
+            fetched = pass.read(self, offset, options)?;
+            match pass.missing() {
+                Some(still_missing) if !is_expired => missing = still_missing,
                 _ => return Ok(fetched),
             }
         }
@@ -278,10 +280,10 @@ impl Partition {
 
     /// Returns the latest time at which a waiting fetch must read again. That is `deadline`, or earlier for a log that
     /// another process writes, which has to be polled.
-    pub(crate) fn next_look(&self, deadline: Option<Instant>) -> Option<Instant> {
-        match self.opened() {
-            Some(log) if log.is_followed() => {
-                let next = self.clock().instant() + LOOK_INTERVAL;
+    pub(crate) fn next_poll_time(&self, deadline: Option<Instant>) -> Option<Instant> {
+        match self.opened_log() {
+            Some(log) if log.is_externally_written() => {
+                let next = self.clock().instant() + POLL_INTERVAL;
                 Some(deadline.map_or(next, |deadline| deadline.min(next)))
             }
             _ => deadline,
@@ -290,7 +292,7 @@ impl Partition {
 }
 
 /// The polling interval for a log that another process writes.
-const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {
@@ -323,11 +325,11 @@ mod tests {
     #[test]
     fn bytes_appended_before_registration_count_toward_min_bytes() {
         let (_dir, _broker, partitions) = partitions();
-        let look = partitions.each_ref().map(|partition| partition.fetch(0, &FetchOptions::new()).unwrap());
+        let pass = partitions.each_ref().map(|partition| partition.fetch(0, &FetchOptions::new()).unwrap());
         append(&partitions[0]);
         let waiter = Arc::new(Waiter::default());
-        let found = partitions.each_ref().into_iter().map(|partition| partition.as_ref()).zip(look.iter().map(Some));
-        let parked = Parked::new(&waiter, found, 2 * BATCH);
+        let found = partitions.each_ref().into_iter().map(|partition| partition.as_ref()).zip(pass.iter().map(Some));
+        let parked = DelayedFetch::new(&waiter, found, 2 * BATCH);
         let is_woken = || waiter.wait_until(Some(partitions[0].clock().instant()));
         assert!(!is_woken(), "woken with only half of the required bytes");
         append(&partitions[1]);
@@ -344,10 +346,10 @@ mod tests {
         append(full);
         append(full);
         let options = FetchOptions::new().max_partition_bytes(BATCH);
-        let look = partitions.each_ref().map(|partition| partition.fetch(0, &options).unwrap());
-        assert_eq!(look[0].stop(), Stop::Budget);
+        let pass = partitions.each_ref().map(|partition| partition.fetch(0, &options).unwrap());
+        assert_eq!(pass[0].stop(), FetchStop::Budget);
         let waiter = Arc::new(Waiter::default());
-        let parked = Parked::new(&waiter, [(&**full, Some(&look[0])), (&**empty, Some(&look[1]))], BATCH);
+        let parked = DelayedFetch::new(&waiter, [(&**full, Some(&pass[0])), (&**empty, Some(&pass[1]))], BATCH);
         full.log().unwrap().fail(crate::error::Error::storage("injected disk failure"));
         full.wake_waiters(); // as a failed append does
         assert!(waiter.wait_until(Some(full.clock().instant())));

@@ -19,7 +19,7 @@ use crate::types::{Compression, Durability, TopicPartition};
 
 /// Creates a partition with three batches, each in its own segment if `segment_bytes` is small, and a pending fetch
 /// that waits for more data.
-fn parked(segment_bytes: u64) -> (tempfile::TempDir, Broker, Arc<Faults>, Arc<Partition>, FetchFuture) {
+fn pending_fetch(segment_bytes: u64) -> (tempfile::TempDir, Broker, Arc<Faults>, Arc<Partition>, FetchFuture) {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
     let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
@@ -53,7 +53,7 @@ fn poll(future: &mut FetchFuture) -> Poll<crate::error::Result<crate::log::Fetch
 /// The removal of the files fails after the log start has durably moved and the segments have left the log.
 #[test]
 fn fetch_below_new_log_start_is_woken_when_file_removal_fails() {
-    let (_dir, _broker, faults, partition, mut future) = parked(256);
+    let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
     *faults.next_remove.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
     assert_eq!(partition.log_start().unwrap(), 3);
@@ -64,7 +64,7 @@ fn fetch_below_new_log_start_is_woken_when_file_removal_fails() {
 /// A failed checkpoint write fails the log, so no more records can arrive.
 #[test]
 fn fetch_is_woken_when_retention_fails_the_log() {
-    let (_dir, _broker, faults, partition, mut future) = parked(256);
+    let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
     *faults.next_rename.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
     partition.log().unwrap().check_failure().unwrap_err();
@@ -73,12 +73,12 @@ fn fetch_is_woken_when_retention_fails_the_log() {
 
 #[test]
 fn fetch_is_woken_when_periodic_checkpoint_fails_the_log() {
-    let (_dir, broker, faults, partition, mut future) = parked(1 << 30);
+    let (_dir, broker, faults, partition, mut future) = pending_fetch(1 << 30);
     for _ in 0..40 {
         append(&partition, 1_000_000);
     }
     *faults.next_rename.lock() = Some(io::ErrorKind::Other);
-    broker.engine().topics.tick();
+    broker.engine().topics.run_maintenance();
     partition.log().unwrap().check_failure().unwrap_err();
     assert!(poll(&mut future).is_ready(), "the fetch was not woken by the log's failure");
 }

@@ -4,8 +4,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use super::delayed_fetch::{FetchLimits, Look, Parked};
-use super::future::Wait;
+use super::delayed_fetch::{DelayedFetch, FetchLimits, FetchPass};
+use super::future::AsyncFetchWait;
 use super::options::FetchOptions;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Fetched, ReadAhead};
@@ -51,13 +51,13 @@ use crate::wait::{Waiter, Waker};
 pub struct Fetcher {
     options: FetchOptions,
     /// The partitions, in the order in which the next fetch reads them.
-    places: Vec<Place>,
+    partitions: Vec<FetchPosition>,
     waiter: Arc<Waiter>,
 }
 
 /// A partition of a fetcher, and its fetch offset.
 #[derive(Debug)]
-struct Place {
+struct FetchPosition {
     partition: Arc<Partition>,
     offset: Offset,
     /// A size limit for this partition that overrides `max_partition_bytes`.
@@ -68,7 +68,7 @@ struct Place {
 impl Fetcher {
     /// Creates a fetcher without partitions.
     pub fn new(options: FetchOptions) -> Self {
-        Fetcher { options, places: Vec::new(), waiter: Arc::default() }
+        Fetcher { options, partitions: Vec::new(), waiter: Arc::default() }
     }
 
     /// Adds a partition at the end of the order, to be read from `offset`. The offset is validated by the next fetch.
@@ -81,7 +81,7 @@ impl Fetcher {
             let reason = "the partition was already added to this fetcher";
             return Err(Error::illegal_argument(reason).in_partition(partition.name()));
         }
-        self.places.push(Place { partition, offset, bytes_max: None, read_ahead: ReadAhead::default() });
+        self.partitions.push(FetchPosition { partition, offset, bytes_max: None, read_ahead: ReadAhead::default() });
         Ok(())
     }
 
@@ -91,13 +91,13 @@ impl Fetcher {
     #[cfg(feature = "server")]
     pub(crate) fn add_with_limit(&mut self, partition: Arc<Partition>, offset: Offset, bytes_max: usize) {
         let (bytes_max, read_ahead) = (Some(bytes_max), ReadAhead::default());
-        self.places.push(Place { partition, offset, bytes_max, read_ahead });
+        self.partitions.push(FetchPosition { partition, offset, bytes_max, read_ahead });
     }
 
     /// Removes a partition. Returns whether the fetcher had it.
     pub fn remove(&mut self, partition: &TopicPartition) -> bool {
         let found = self.find(partition);
-        found.is_some_and(|index| self.places.remove(index).partition.name() == partition)
+        found.is_some_and(|index| self.partitions.remove(index).partition.name() == partition)
     }
 
     /// Sets the offset from which the next fetch reads `partition`.
@@ -107,17 +107,17 @@ impl Fetcher {
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) for a partition that was not added.
     pub fn seek(&mut self, partition: &TopicPartition, offset: Offset) -> Result<()> {
         let index = self.find(partition);
-        let Some(place) = index.and_then(|index| self.places.get_mut(index)) else {
+        let Some(entry) = index.and_then(|index| self.partitions.get_mut(index)) else {
             let (topic, number) = (partition.topic().to_owned(), Some(partition.partition()));
             return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: number }));
         };
-        place.offset = offset;
+        entry.offset = offset;
         Ok(())
     }
 
     /// Returns the partitions and their offsets, in the order in which the next fetch reads them.
     pub fn positions(&self) -> impl Iterator<Item = (&TopicPartition, Offset)> {
-        self.places.iter().map(|place| (place.partition.name(), place.offset))
+        self.partitions.iter().map(|entry| (entry.partition.name(), entry.offset))
     }
 
     /// Returns a handle with which another thread can interrupt a waiting fetch.
@@ -135,20 +135,20 @@ impl Fetcher {
     /// Each result can be one of the errors of [`Partition::fetch`], and [`Error::partition`] identifies its partition.
     /// An error does not affect the other results.
     pub fn fetch(&mut self) -> Vec<Result<Fetched>> {
-        let mut is_last = self.options.max_wait.is_zero();
+        let mut is_last_pass = self.options.max_wait.is_zero();
         let mut deadline = None;
         loop {
-            let (answers, missing) = self.look();
-            let Some(missing) = missing.filter(|_| !is_last) else { return self.served(answers) };
-            let Some(first) = self.places.first() else { return answers };
+            let (results, missing) = self.read_all();
+            let Some(missing) = missing.filter(|_| !is_last_pass) else { return self.finish_fetch(results) };
+            let Some(first) = self.partitions.first() else { return results };
             let clock = first.partition.clock();
             let deadline = *deadline.get_or_insert_with(|| clock.instant().checked_add(self.options.max_wait));
-            let until = self.places.iter().fold(deadline, |until, place| place.partition.next_look(until));
-            let parked = self.park(&answers, missing);
+            let until = self.partitions.iter().fold(deadline, |until, entry| entry.partition.next_poll_time(until));
+            let parked = self.park(&results, missing);
             self.waiter.wait_until(until);
             drop(parked);
-            let is_over = deadline.is_some_and(|deadline| deadline <= clock.instant());
-            is_last = self.waiter.take_interruption() || is_over;
+            let is_expired = deadline.is_some_and(|deadline| deadline <= clock.instant());
+            is_last_pass = self.waiter.take_interruption() || is_expired;
         }
     }
 
@@ -156,59 +156,59 @@ impl Fetcher {
     /// wait and changes nothing. The notes in [`Partition::fetch_async`] on uncached data and read-only brokers also
     /// apply.
     pub fn fetch_async(&mut self) -> FetcherFuture<'_> {
-        FetcherFuture { fetcher: self, wait: Wait::default() }
+        FetcherFuture { fetcher: self, wait: AsyncFetchWait::default() }
     }
 
     fn find(&self, partition: &TopicPartition) -> Option<usize> {
-        self.places.iter().position(|place| place.partition.name() == partition)
+        self.partitions.iter().position(|entry| entry.partition.name() == partition)
     }
 
     /// Reads every partition once. Returns the results, and the number of bytes to wait for, if any.
-    fn look(&self) -> (Vec<Result<Fetched>>, Option<usize>) {
+    fn read_all(&self) -> (Vec<Result<Fetched>>, Option<usize>) {
         let Some(limits) = self.limits() else { return (Vec::new(), None) };
-        let mut look = Look::new(&self.options, limits);
-        let read = |place: &Place| {
-            let bytes_max = place.bytes_max.unwrap_or(self.options.max_partition_bytes);
-            look.read_within(bytes_max, &place.partition, place.offset, self.options.isolation_level)
+        let mut pass = FetchPass::new(&self.options, limits);
+        let read = |entry: &FetchPosition| {
+            let bytes_max = entry.bytes_max.unwrap_or(self.options.max_partition_bytes);
+            pass.read_within(bytes_max, &entry.partition, entry.offset, self.options.isolation_level)
         };
-        let mut answers: Vec<_> = self.places.iter().map(read).collect();
-        let mut missing = look.missing();
+        let mut results: Vec<_> = self.partitions.iter().map(read).collect();
+        let mut missing = pass.missing();
         if missing.is_some() && !self.options.max_wait.is_zero() {
-            for (place, answer) in self.places.iter().zip(&mut answers) {
-                if let Err(error) = place.partition.check_goes_on() {
+            for (entry, result) in self.partitions.iter().zip(&mut results) {
+                if let Err(error) = entry.partition.check_active() {
                     missing = None; // no more data can arrive, so report the error instead of waiting
-                    if answer.as_ref().is_ok_and(Fetched::is_empty) {
-                        *answer = Err(error);
+                    if result.as_ref().is_ok_and(Fetched::is_empty) {
+                        *result = Err(error);
                     }
                 }
             }
         }
-        (answers, missing)
+        (results, missing)
     }
 
     fn limits(&self) -> Option<&FetchLimits> {
-        self.places.first().map(|place| place.partition.fetch_limits())
+        self.partitions.first().map(|entry| entry.partition.fetch_limits())
     }
 
-    fn park(&self, answers: &[Result<Fetched>], missing: usize) -> Parked<Arc<Partition>> {
-        let found = self.places.iter().zip(answers);
-        let found = found.map(|(place, answer)| (Arc::clone(&place.partition), answer.as_ref().ok()));
-        Parked::new(&self.waiter, found, missing)
+    fn park(&self, results: &[Result<Fetched>], missing: usize) -> DelayedFetch<Arc<Partition>> {
+        let found = self.partitions.iter().zip(results);
+        let found = found.map(|(entry, result)| (Arc::clone(&entry.partition), result.as_ref().ok()));
+        DelayedFetch::new(&self.waiter, found, missing)
     }
 
     /// Starts read-ahead, moves the partitions that returned records or an error to the end of the order, and returns
     /// `results`.
-    fn served(&mut self, answers: Vec<Result<Fetched>>) -> Vec<Result<Fetched>> {
-        for (place, answer) in self.places.iter_mut().zip(&answers) {
-            if let Ok(fetched) = answer {
-                place.read_ahead.note(fetched);
+    fn finish_fetch(&mut self, results: Vec<Result<Fetched>>) -> Vec<Result<Fetched>> {
+        for (entry, result) in self.partitions.iter_mut().zip(&results) {
+            if let Ok(fetched) = result {
+                entry.read_ahead.on_fetch(fetched);
             }
         }
-        let gave: Vec<_> = answers.iter().map(|answer| !answer.as_ref().is_ok_and(Fetched::is_empty)).collect();
-        let mut gave = gave.into_iter();
-        let served: Vec<_> = self.places.extract_if(.., |_| gave.next().unwrap_or(false)).collect();
-        self.places.extend(served);
-        answers
+        let has_output: Vec<_> = results.iter().map(|result| !result.as_ref().is_ok_and(Fetched::is_empty)).collect();
+        let mut has_output = has_output.into_iter();
+        let rotated: Vec<_> = self.partitions.extract_if(.., |_| has_output.next().unwrap_or(false)).collect();
+        self.partitions.extend(rotated);
+        results
     }
 }
 
@@ -217,7 +217,7 @@ impl Fetcher {
 #[must_use = "a future does nothing unless it is awaited"]
 pub struct FetcherFuture<'a> {
     fetcher: &'a mut Fetcher,
-    wait: Wait,
+    wait: AsyncFetchWait,
 }
 
 impl Future for FetcherFuture<'_> {
@@ -225,32 +225,33 @@ impl Future for FetcherFuture<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let FetcherFuture { fetcher, wait } = &mut *self;
-        let Some(first) = fetcher.places.first().map(|place| Arc::clone(&place.partition)) else {
+        let Some(first) = fetcher.partitions.first().map(|entry| Arc::clone(&entry.partition)) else {
             return Poll::Ready(Vec::new());
         };
         loop {
             let has_waited = wait.is_parked();
-            if wait.goes_on(context, &first) {
+            if wait.is_pending(context, &first) {
                 return Poll::Pending;
             }
             // Consume the wake-up even if the wait also ended for another reason, so that it does not interrupt the
             // next fetch.
             let is_woken = has_waited && fetcher.waiter.take_interruption();
-            let is_over = is_woken || wait.is_over(&first) || fetcher.options.max_wait.is_zero();
-            let (mut answers, missing) = fetcher.look();
-            let Some(missing) = missing.filter(|_| !is_over && !fetcher.waiter.take_interruption()) else {
-                return Poll::Ready(fetcher.served(answers));
+            let is_expired = is_woken || wait.is_expired(&first) || fetcher.options.max_wait.is_zero();
+            let (mut results, missing) = fetcher.read_all();
+            let Some(missing) = missing.filter(|_| !is_expired && !fetcher.waiter.take_interruption()) else {
+                return Poll::Ready(fetcher.finish_fetch(results));
             };
-            let parked = fetcher.park(&answers, missing);
+            let parked = fetcher.park(&results, missing);
             // An async wait needs notifications from every partition, so one read-only partition makes it fail.
-            let silent = fetcher.places.iter().position(|place| place.partition.fetch_limits().deadlines.is_none());
-            let silent = silent.unwrap_or(0);
-            let partition = fetcher.places.get(silent).map_or(&first, |place| &place.partition);
+            let read_only_index =
+                fetcher.partitions.iter().position(|entry| entry.partition.fetch_limits().deadlines.is_none());
+            let read_only_index = read_only_index.unwrap_or(0);
+            let partition = fetcher.partitions.get(read_only_index).map_or(&first, |entry| &entry.partition);
             if let Err(error) = wait.park(partition, &fetcher.options, parked) {
-                if let Some(answer) = answers.get_mut(silent) {
-                    *answer = Err(error);
+                if let Some(result) = results.get_mut(read_only_index) {
+                    *result = Err(error);
                 }
-                return Poll::Ready(fetcher.served(answers));
+                return Poll::Ready(fetcher.finish_fetch(results));
             }
         }
     }
@@ -259,6 +260,6 @@ impl Future for FetcherFuture<'_> {
 impl Drop for FetcherFuture<'_> {
     /// Drops the task's waker, because the fetcher outlives this future.
     fn drop(&mut self) {
-        self.fetcher.waiter.forget_task();
+        self.fetcher.waiter.clear_waker();
     }
 }

@@ -5,14 +5,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use super::delayed_fetch::{Look, Parked};
+use super::delayed_fetch::{DelayedFetch, FetchPass};
 use super::options::FetchOptions;
 use crate::error::{Error, Result};
 use crate::log::Fetched;
 use crate::sync::Arc;
 use crate::topic::partition::Partition;
 use crate::types::Offset;
-use crate::wait::Ticket;
+use crate::wait::DeadlineTicket;
 
 /// The future of [`Partition::fetch_async`]. It works with any runtime. Dropping it cancels the wait.
 #[derive(Debug)]
@@ -21,21 +21,21 @@ pub struct FetchFuture {
     partition: Arc<Partition>,
     offset: Offset,
     options: FetchOptions,
-    wait: Wait,
+    wait: AsyncFetchWait,
 }
 
 /// The state of an async fetch's wait for more data.
 #[derive(Debug, Default)]
-pub(in crate::topic) struct Wait {
+pub(in crate::topic) struct AsyncFetchWait {
     /// The deadline, set when the first wait starts. The inner `None` means no deadline.
     deadline: Option<Option<Instant>>,
     /// The registration with the partitions, while the fetch is waiting.
-    parked: Option<Parked<Arc<Partition>>>,
+    parked: Option<DelayedFetch<Arc<Partition>>>,
     /// The registration that wakes the task at the deadline, while the fetch is waiting.
-    ticket: Option<Arc<Ticket>>,
+    ticket: Option<Arc<DeadlineTicket>>,
 }
 
-impl Wait {
+impl AsyncFetchWait {
     /// Returns whether the fetch is registered. This stays true after a wake-up, until the next poll.
     pub(super) fn is_parked(&self) -> bool {
         self.parked.is_some()
@@ -43,10 +43,10 @@ impl Wait {
 
     /// Returns whether the fetch must keep waiting, in which case the task of `context` is woken later. Otherwise,
     /// drops the registrations so that the caller can read again.
-    pub(super) fn goes_on(&mut self, context: &Context<'_>, partition: &Partition) -> bool {
+    pub(super) fn is_pending(&mut self, context: &Context<'_>, partition: &Partition) -> bool {
         let Some(parked) = &self.parked else { return false };
         let is_woken = parked.waiter().poll(context.waker());
-        if !is_woken && !self.is_over(partition) {
+        if !is_woken && !self.is_expired(partition) {
             return true;
         }
         (self.parked, self.ticket) = (None, None);
@@ -54,7 +54,7 @@ impl Wait {
     }
 
     /// Returns whether the deadline has passed.
-    pub(super) fn is_over(&self, partition: &Partition) -> bool {
+    pub(super) fn is_expired(&self, partition: &Partition) -> bool {
         self.deadline.flatten().is_some_and(|deadline| deadline <= partition.clock().instant())
     }
 
@@ -67,7 +67,7 @@ impl Wait {
         &mut self,
         partition: &Partition,
         options: &FetchOptions,
-        parked: Parked<Arc<Partition>>,
+        parked: DelayedFetch<Arc<Partition>>,
     ) -> Result<()> {
         let Some(deadlines) = &partition.fetch_limits().deadlines else {
             let reason = "an async fetch cannot wait for records that another process writes: fetch without waiting, or use \
@@ -96,7 +96,7 @@ impl Partition {
     /// The errors of [`fetch`](Partition::fetch), and [`IllegalState`](crate::ErrorKind::IllegalState) if a partition of a
     /// [`ReadOnlyBroker`](crate::ReadOnlyBroker) would have to wait.
     pub fn fetch_async(self: &Arc<Self>, offset: Offset, options: &FetchOptions) -> FetchFuture {
-        FetchFuture { partition: Arc::clone(self), offset, options: options.clone(), wait: Wait::default() }
+        FetchFuture { partition: Arc::clone(self), offset, options: options.clone(), wait: AsyncFetchWait::default() }
     }
 }
 
@@ -106,17 +106,17 @@ impl Future for FetchFuture {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let FetchFuture { partition, offset, options, wait } = &mut *self;
         loop {
-            if wait.goes_on(context, partition) {
+            if wait.is_pending(context, partition) {
                 return Poll::Pending;
             }
-            let is_last = wait.is_over(partition) || options.max_wait.is_zero();
-            let mut look = Look::new(options, partition.fetch_limits());
-            let fetched = look.read(partition, *offset, options)?;
-            let Some(missing) = look.missing().filter(|_| !is_last) else { return Poll::Ready(Ok(fetched)) };
-            if let Err(error) = partition.check_goes_on() {
+            let is_last_pass = wait.is_expired(partition) || options.max_wait.is_zero();
+            let mut pass = FetchPass::new(options, partition.fetch_limits());
+            let fetched = pass.read(partition, *offset, options)?;
+            let Some(missing) = pass.missing().filter(|_| !is_last_pass) else { return Poll::Ready(Ok(fetched)) };
+            if let Err(error) = partition.check_active() {
                 return Poll::Ready(if fetched.is_empty() { Err(error) } else { Ok(fetched) });
             }
-            let parked = Parked::new(&Arc::default(), [(Arc::clone(partition), Some(&fetched))], missing);
+            let parked = DelayedFetch::new(&Arc::default(), [(Arc::clone(partition), Some(&fetched))], missing);
             wait.park(partition, options, parked)?;
         }
     }

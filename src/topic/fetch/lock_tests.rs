@@ -16,14 +16,14 @@ use crate::topic::partition::Partition;
 use crate::types::{Compression, Durability, TopicPartition};
 
 /// A partition with one visible record, on a disk whose operations can be blocked.
-struct Store {
+struct Fixture {
     _dir: tempfile::TempDir,
     _broker: Broker,
     partition: Arc<Partition>,
     faults: Arc<Faults>,
 }
 
-impl Store {
+impl Fixture {
     fn new(durability: Durability) -> Self {
         let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
         let faults = disk.faults();
@@ -32,7 +32,7 @@ impl Store {
         let partition = broker.engine().topics.partition(&TopicPartition::new("t", 0)).unwrap();
         append(&partition);
         partition.sync_to(1).unwrap();
-        Store { _dir: dir, _broker: broker, partition, faults }
+        Fixture { _dir: dir, _broker: broker, partition, faults }
     }
 
     /// Asserts that blocking and async fetches of the existing record complete.
@@ -59,44 +59,44 @@ fn append(partition: &Arc<Partition>) {
     partition.append(builder.finish(Compression::None, None).unwrap(), Durability::Os, true).unwrap();
 }
 
-fn until(holds: impl Fn() -> bool) {
-    while !holds() {
+fn spin_until(condition: impl Fn() -> bool) {
+    while !condition() {
         thread::yield_now();
     }
 }
 
 #[test]
 fn fetch_is_not_blocked_by_a_stalled_write() {
-    let store = Store::new(Durability::Os);
-    let begun = store.faults.writes.load(Ordering::SeqCst);
-    store.faults.hold_writes();
-    let partition = Arc::clone(&store.partition);
+    let fixture = Fixture::new(Durability::Os);
+    let count_before = fixture.faults.writes.load(Ordering::SeqCst);
+    fixture.faults.hold_writes();
+    let partition = Arc::clone(&fixture.partition);
     let appends = thread::spawn(move || append(&partition)); // holds the writer lock during the stalled write
-    until(|| store.faults.writes.load(Ordering::SeqCst) > begun);
-    store.assert_fetches();
+    spin_until(|| fixture.faults.writes.load(Ordering::SeqCst) > count_before);
+    fixture.assert_fetches();
     assert!(!appends.is_finished());
-    store.faults.release();
+    fixture.faults.release();
     appends.join().unwrap();
 }
 
 #[test]
 fn fetch_is_not_blocked_by_a_stalled_sync() {
-    let store = Store::new(Durability::Fsync);
-    let begun = store.faults.syncs.load(Ordering::SeqCst);
-    store.faults.hold_syncs();
-    append(&store.partition);
-    let partition = Arc::clone(&store.partition);
+    let fixture = Fixture::new(Durability::Fsync);
+    let count_before = fixture.faults.syncs.load(Ordering::SeqCst);
+    fixture.faults.hold_syncs();
+    append(&fixture.partition);
+    let partition = Arc::clone(&fixture.partition);
     let syncs = thread::spawn(move || partition.sync_to(2).unwrap());
-    until(|| store.faults.syncs.load(Ordering::SeqCst) > begun);
-    store.assert_fetches();
+    spin_until(|| fixture.faults.syncs.load(Ordering::SeqCst) > count_before);
+    fixture.assert_fetches();
     assert!(!syncs.is_finished());
-    store.faults.release();
+    fixture.faults.release();
     syncs.join().unwrap();
 }
 
 #[test]
 fn fetch_does_not_lock_the_waiter_lists() {
-    let store = Store::new(Durability::Os);
-    let _held = (store.partition.waiters().hold(), store.partition.fetches().hold());
-    store.assert_fetches();
+    let fixture = Fixture::new(Durability::Os);
+    let _held = (fixture.partition.waiters().lock_for_test(), fixture.partition.fetches().lock_for_test());
+    fixture.assert_fetches();
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::delayed_fetch::{Look, Parked};
+use super::delayed_fetch::{DelayedFetch, FetchPass};
 use super::fetcher::Fetcher;
 use super::options::FetchOptions;
 use crate::broker::Broker;
@@ -35,11 +35,11 @@ fn poll<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
     Pin::new(future).poll(&mut Context::from_waker(Waker::noop()))
 }
 
-fn waiting() -> FetchOptions {
+fn wait_forever() -> FetchOptions {
     FetchOptions::new().max_wait(Duration::MAX)
 }
 
-fn counts(partitions: &[Arc<Partition>]) -> Vec<usize> {
+fn waiter_counts(partitions: &[Arc<Partition>]) -> Vec<usize> {
     partitions.iter().map(|partition| partition.fetches().count()).collect()
 }
 
@@ -48,25 +48,25 @@ fn counts(partitions: &[Arc<Partition>]) -> Vec<usize> {
 fn finished_fetch_is_unregistered() {
     let (_dir, broker, partitions) = with_partitions(1);
     let partition = &partitions[0];
-    let mut dropped = partition.fetch_async(0, &waiting());
-    assert_eq!(counts(&partitions), [0], "not polled yet");
+    let mut dropped = partition.fetch_async(0, &wait_forever());
+    assert_eq!(waiter_counts(&partitions), [0], "not polled yet");
     assert!(poll(&mut dropped).is_pending());
     assert!(poll(&mut dropped).is_pending());
-    assert_eq!(counts(&partitions), [1]);
+    assert_eq!(waiter_counts(&partitions), [1]);
     drop(dropped);
-    assert_eq!(counts(&partitions), [0]);
-    assert!(partition.fetch(0, &waiting().max_wait(Duration::from_millis(1))).unwrap().is_empty());
-    assert_eq!(counts(&partitions), [0], "after the deadline");
-    let mut woken = partition.fetch_async(0, &waiting());
+    assert_eq!(waiter_counts(&partitions), [0]);
+    assert!(partition.fetch(0, &wait_forever().max_wait(Duration::from_millis(1))).unwrap().is_empty());
+    assert_eq!(waiter_counts(&partitions), [0], "after the deadline");
+    let mut woken = partition.fetch_async(0, &wait_forever());
     assert!(poll(&mut woken).is_pending());
     append(partition);
     assert!(poll(&mut woken).is_ready());
-    assert_eq!(counts(&partitions), [0]);
-    let mut ended = partition.fetch_async(1, &waiting());
+    assert_eq!(waiter_counts(&partitions), [0]);
+    let mut ended = partition.fetch_async(1, &wait_forever());
     assert!(poll(&mut ended).is_pending());
     broker.close().unwrap();
     assert!(poll(&mut ended).is_ready());
-    assert_eq!(counts(&partitions), [0]);
+    assert_eq!(waiter_counts(&partitions), [0]);
 }
 
 /// Registering would take the waiter list's lock, which a fetch with enough data must not need.
@@ -74,7 +74,7 @@ fn finished_fetch_is_unregistered() {
 fn fetch_with_enough_data_never_registers() {
     let (_dir, _broker, partitions) = with_partitions(2);
     partitions.iter().for_each(append);
-    let options = waiting().min_bytes(1);
+    let options = wait_forever().min_bytes(1);
     assert!(!partitions[0].fetch(0, &options).unwrap().is_empty());
     let mut future = partitions[0].fetch_async(0, &options);
     assert!(poll(&mut future).is_ready());
@@ -85,35 +85,35 @@ fn fetch_with_enough_data_never_registers() {
     assert_eq!(fetcher.fetch().len(), 2);
     let mut all = fetcher.fetch_async();
     assert!(poll(&mut all).is_ready());
-    assert_eq!(counts(&partitions), [0, 0], "no fetch should be registered, although the futures still exist");
+    assert_eq!(waiter_counts(&partitions), [0, 0], "no fetch should be registered, although the futures still exist");
 }
 
 #[test]
 fn multi_partition_fetch_is_registered_everywhere_until_it_finishes() {
     let (_dir, _broker, partitions) = with_partitions(3);
-    let mut fetcher = Fetcher::new(waiting());
+    let mut fetcher = Fetcher::new(wait_forever());
     for partition in &partitions {
         fetcher.add(Arc::clone(partition), 0).unwrap();
     }
     for is_woken in [false, true] {
         let mut future = fetcher.fetch_async();
         assert!(poll(&mut future).is_pending());
-        assert_eq!(counts(&partitions), [1, 1, 1]);
+        assert_eq!(waiter_counts(&partitions), [1, 1, 1]);
         if is_woken {
             append(&partitions[1]);
             assert!(poll(&mut future).is_ready());
-            assert_eq!(counts(&partitions), [0, 0, 0]);
+            assert_eq!(waiter_counts(&partitions), [0, 0, 0]);
         }
         drop(future);
-        assert_eq!(counts(&partitions), [0, 0, 0]);
+        assert_eq!(waiter_counts(&partitions), [0, 0, 0]);
     }
     fetcher.waker().wake();
     fetcher.fetch();
-    assert_eq!(counts(&partitions), [0, 0, 0]);
+    assert_eq!(waiter_counts(&partitions), [0, 0, 0]);
 }
 
 /// An event that happens to a partition between a fetch's read and its registration.
-type Way = fn(&Arc<Partition>);
+type PartitionEvent = fn(&Arc<Partition>);
 
 /// The check after registration must detect an event that happened after the read.
 #[test]
@@ -121,14 +121,17 @@ fn event_before_registration_wakes_immediately() {
     let (_dir, _broker, partitions) = with_partitions(2);
     let limits = partitions[0].fetch_limits();
     let now = Some(partitions[0].clock().instant());
-    let look =
-        |partition: &Arc<Partition>, offset| Look::new(&waiting(), limits).read(partition, offset, &waiting()).unwrap();
-    let ways: [(Way, bool); 3] = [(|_| {}, false), (append, true), (|partition| partition.close().unwrap(), true)];
-    for (way, is_woken) in ways {
-        let found: Vec<_> = partitions.iter().map(|partition| look(partition, partition.log_end().unwrap())).collect();
+    let read = |partition: &Arc<Partition>, offset| {
+        FetchPass::new(&wait_forever(), limits).read(partition, offset, &wait_forever()).unwrap()
+    };
+    let events: [(PartitionEvent, bool); 3] =
+        [(|_| {}, false), (append, true), (|partition| partition.close().unwrap(), true)];
+    for (event, is_woken) in events {
+        let found: Vec<_> = partitions.iter().map(|partition| read(partition, partition.log_end().unwrap())).collect();
         let waiter = Arc::new(Waiter::default());
-        way(&partitions[1]);
-        let parked = Parked::new(&waiter, partitions.iter().zip(found.iter().map(Some)).map(|(p, f)| (&**p, f)), 1);
+        event(&partitions[1]);
+        let parked =
+            DelayedFetch::new(&waiter, partitions.iter().zip(found.iter().map(Some)).map(|(p, f)| (&**p, f)), 1);
         assert_eq!(waiter.wait_until(now), is_woken);
         drop(parked);
     }
@@ -137,7 +140,7 @@ fn event_before_registration_wakes_immediately() {
 /// If one read fails while a fetch starts to wait, the fetch must either fail or wait only for the missing bytes.
 #[test]
 fn read_error_during_registration_does_not_extend_the_wait() {
-    use crate::broker::Background;
+    use crate::broker::BackgroundMode;
     use crate::clock::SystemClock;
     use crate::config::BrokerConfig;
     use crate::sys::FaultyDisk;
@@ -160,11 +163,12 @@ fn read_error_during_registration_does_not_extend_the_wait() {
         let faults = disk.faults();
         let config = BrokerConfig::new().read_mode(ReadMode::Pread);
         let broker =
-            Broker::open_configured(&path, Arc::new(disk), Arc::new(SystemClock), config, Background::Threads).unwrap();
+            Broker::open_configured(&path, Arc::new(disk), Arc::new(SystemClock), config, BackgroundMode::Threads)
+                .unwrap();
         let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
-        let there = 12 * 69;
+        let total_len = 12 * 69;
         let len = partition.fetch(0, &FetchOptions::new()).unwrap().len();
-        let mut future = partition.fetch_async(0, &waiting().min_bytes(len + 1));
+        let mut future = partition.fetch_async(0, &wait_forever().min_bytes(len + 1));
         *faults.reads_left.lock() = Some(reads);
         let first = poll(&mut future);
         let was_hit = faults.reads_left.lock().take().is_none();
@@ -172,9 +176,9 @@ fn read_error_during_registration_does_not_extend_the_wait() {
             continue;
         }
         append(&partition); // supplies the one missing byte
-        let left = counts(std::slice::from_ref(&partition))[0];
-        if left != 0 {
-            wrong.push(format!("read {reads} (hit: {was_hit}, {len} of {there} bytes): the fetch was not woken"));
+        let still_waiting = waiter_counts(std::slice::from_ref(&partition))[0];
+        if still_waiting != 0 {
+            wrong.push(format!("read {reads} (hit: {was_hit}, {len} of {total_len} bytes): the fetch was not woken"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

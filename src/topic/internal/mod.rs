@@ -80,7 +80,7 @@ impl InternalTopic {
             },
         };
         let partition = topic.partition(number)?;
-        self.topics.make(partition)?;
+        self.topics.create_partition(partition)?;
         Ok(Arc::clone(partition))
     }
 
@@ -94,7 +94,7 @@ impl InternalTopic {
             (None, TopicLayout::Single) => return self.partition(0),
         };
         let partition = topic.partition(partition_for_group(key, topic.partition_count()))?;
-        self.topics.make(partition)?;
+        self.topics.create_partition(partition)?;
         Ok(Arc::clone(partition))
     }
 

@@ -18,7 +18,7 @@ use crate::topic::directory::import::is_created_before_its_file;
 use crate::topic::directory::topic_file::{TopicFile, TopicState};
 use crate::topic::partition::Partition;
 use crate::topic::topic::Topic;
-use crate::topic::topic_name::{holds_state, is_kafkas_own_topic};
+use crate::topic::topic_name::{is_kafka_internal_topic, stores_broker_state};
 use crate::topic::topics::Topics;
 use crate::types::TopicPartition;
 use uuid::Uuid;
@@ -39,30 +39,30 @@ impl Topics {
     ) -> Result<Arc<Topic>> {
         check_partition_count(partitions, 1)?;
         config.check()?;
-        let making = self.making.lock();
+        let creation_guard = self.materialization.lock();
         match self.get(name) {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
             known => return known,
         }
-        making.check_open()?;
-        if is_kafkas_own_topic(name) {
-            self.place.set_kafkas_aside(name)?;
+        creation_guard.check_open()?;
+        if is_kafka_internal_topic(name) {
+            self.layout.rename_kafka_internal_logs(name)?;
         }
-        let made = Some(Default::default());
-        let file = TopicFile { state: TopicState::Live, id: Uuid::new_v4(), partitions, made, config };
-        let partition = |number| self.place.partition_not_made(&TopicPartition::new(name, number), &file);
+        let created = Some(Default::default());
+        let file = TopicFile { state: TopicState::Live, id: Uuid::new_v4(), partitions, materialized: created, config };
+        let partition = |number| self.layout.unmaterialized_partition(&TopicPartition::new(name, number), &file);
         let partitions = (0..partitions).map(partition).collect();
         let topic = Arc::new(Topic::new(name.into(), file.id, file.config.clone(), partitions));
         match first {
             Some(first) => {
                 if !is_created_before_its_file(name) {
-                    self.place.leftovers(name, 0..file.partitions, None)?; // the file must not claim an imported log
+                    self.layout.find_creation_leftovers(name, 0..file.partitions, None)?; // the file must not claim an imported log
                     let creating = TopicFile { state: TopicState::Creating, ..file.clone() };
-                    self.place.write_topic_file_beside(name, &creating)?;
+                    self.layout.write_on_demand_topic_file(name, &creating)?;
                 }
-                self.make_with_file(topic.partition(first)?, file)?;
+                self.create_and_list_partition(topic.partition(first)?, file)?;
             }
-            None => self.place.write_topic_file_beside(name, &file)?,
+            None => self.layout.write_on_demand_topic_file(name, &file)?,
         }
         self.publish(name, Some(&topic));
         Ok(topic)
@@ -73,16 +73,16 @@ impl Topics {
     /// # Errors
     ///
     /// A disk error, or an error if foreign files occupy the directory's path.
-    pub(crate) fn make(&self, partition: &Partition) -> Result<()> {
-        if partition.is_made() {
+    pub(crate) fn create_partition(&self, partition: &Partition) -> Result<()> {
+        if partition.is_materialized() {
             return Ok(());
         }
-        let making = self.making.lock();
-        if partition.is_made() {
+        let creation_guard = self.materialization.lock();
+        if partition.is_materialized() {
             return Ok(());
         }
-        making.check_open()?;
-        self.make_with_file(partition, self.get(partition.name().topic())?.file())
+        creation_guard.check_open()?;
+        self.create_and_list_partition(partition, self.get(partition.name().topic())?.file())
     }
 
     /// Creates the directory of a partition and then adds the partition to the topic file. Each of these is synced
@@ -93,35 +93,39 @@ impl Topics {
     ///    open would report data loss.
     /// 3. The topic file and its directory entry. This precedes the first append, because an unlisted partition reads
     ///    as empty.
-    fn make_with_file(&self, partition: &Partition, file: TopicFile) -> Result<()> {
+    fn create_and_list_partition(&self, partition: &Partition, file: TopicFile) -> Result<()> {
         let (name, number) = (partition.name().topic(), partition.name().partition());
-        let leftovers = self.place.leftovers(name, number..number + 1, None)?;
+        let leftovers = self.layout.find_creation_leftovers(name, number..number + 1, None)?;
         if !leftovers.is_empty() {
-            self.place.write_topic_file_beside(name, &file)?; // A failed attempt may have left a topic file that lists it.
-            self.place.remove(&leftovers)?;
+            self.layout.write_on_demand_topic_file(name, &file)?; // A failed attempt may have left a topic file that lists it.
+            self.layout.remove_dirs(&leftovers)?;
         }
         let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
-        let make = || self.place.make_partition(partition.name(), &file);
+        let create_partition = || self.layout.materialize_partition(partition.name(), &file);
         // Internal state may use half of the reserve, and the rest stays for freeing space. Application records may use
         // none.
-        let made = if holds_state(name) { self.place.reserve.with_half(make, is_full) } else { make() };
-        made.map_err(|error| {
+        let created = if stores_broker_state(name) {
+            self.layout.reserve.with_half(create_partition, is_full)
+        } else {
+            create_partition()
+        };
+        created.map_err(|error| {
             // The partial directory uses space and inodes, and the next attempt starts from scratch.
-            let _ = self.place.disk.remove_dir(&self.place.partition_dir(partition.name()));
-            self.made_anew_next(partition, error)
+            let _ = self.layout.disk.remove_dir(&self.layout.partition_dir(partition.name()));
+            self.retriable_creation_error(partition, error)
         })?;
-        self.place.write_topic_file_beside(name, &file.with_made(number))?;
-        partition.note_made();
+        self.layout.write_on_demand_topic_file(name, &file.with_materialized(number))?;
+        partition.mark_materialized();
         Ok(())
     }
 
     /// Converts a `Storage` error from creating a partition into an `Io` error. `Storage` means that the log stays
     /// failed until it is reopened, whereas here the next attempt creates a new log.
-    fn made_anew_next(&self, partition: &Partition, error: Error) -> Error {
+    fn retriable_creation_error(&self, partition: &Partition, error: Error) -> Error {
         if !matches!(error.kind(), ErrorKind::Storage { .. }) {
             return error;
         }
         let cause = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
-        Error::io("create the partition", &self.place.partition_dir(partition.name()), io::Error::other(cause))
+        Error::io("create the partition", &self.layout.partition_dir(partition.name()), io::Error::other(cause))
     }
 }

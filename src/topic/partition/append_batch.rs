@@ -3,8 +3,8 @@
 use super::Partition;
 use crate::config::Acks;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{Appended, Inflating, Log};
-use crate::record::{Rejection, Rules, validate};
+use crate::log::{AppendInfo, Log, PooledDecompressor};
+use crate::record::{BatchRejection, ValidationRules, validate};
 use crate::sync::Arc;
 use crate::topic::topic_name::is_internal;
 use crate::types::{Durability, Offset, Timestamp};
@@ -72,12 +72,12 @@ impl Partition {
     /// The batch may be in the log after [`Storage`](ErrorKind::Storage) or [`Io`](ErrorKind::Io).
     pub fn append_batch(self: &Arc<Self>, batch: &[u8], acks: Acks) -> Result<AppendedBatch> {
         let waits = acks == Acks::All;
-        let synced_by_caller = waits && self.promises_syncs(Durability::Os)?;
+        let synced_by_caller = waits && self.requires_fsync(Durability::Os)?;
         self.log_for_batch(batch.len())?; // reject it before paying for the copy
         let append = |checked: &mut [u8]| self.append(checked, Durability::Os, synced_by_caller);
-        let appended = self.take_batch(&mut batch.to_vec(), false, usize::MAX, append)?;
+        let appended = self.validate_and_append(&mut batch.to_vec(), false, usize::MAX, append)?;
         let end = appended.last_offset + 1;
-        if waits && !self.keeps_promise(end, Durability::Os)? {
+        if waits && !self.meets_durability(end, Durability::Os)? {
             self.sync_to(end)?;
         }
         Ok(appended)
@@ -88,21 +88,25 @@ impl Partition {
     ///
     /// If `takes_transactional` is set, `append` must check that a transactional batch belongs to an open transaction.
     /// `decompressed_max` limits the decompressed size of the records, in addition to the topic's limit.
-    pub(crate) fn take_batch(
+    pub(crate) fn validate_and_append(
         &self,
         batch: &mut [u8],
         takes_transactional: bool,
-        inflated_max: usize,
-        append: impl FnOnce(&mut [u8]) -> Result<Appended>,
+        decompressed_max: usize,
+        append: impl FnOnce(&mut [u8]) -> Result<AppendInfo>,
     ) -> Result<AppendedBatch> {
         let log = self.log_for_batch(batch.len())?;
-        let rules = Rules::of(&log.config(), self.clock().now());
-        let rules = Rules { takes_transactional, inflated_max: rules.inflated_max.min(inflated_max), ..rules };
-        let rebuilt = validate(batch, &rules, &mut Inflating::begin());
+        let rules = ValidationRules::from_config(&log.config(), self.clock().now());
+        let rules = ValidationRules {
+            allows_transactional: takes_transactional,
+            decompressed_max: rules.decompressed_max.min(decompressed_max),
+            ..rules
+        };
+        let rebuilt = validate(batch, &rules, &mut PooledDecompressor::take());
         let mut rebuilt = rebuilt.map_err(|rejection| self.rejected(rejection))?;
         let checked = rebuilt.as_deref_mut().unwrap_or(batch);
-        if !log.usage().has_room(checked.len() as u64) {
-            return Err(log.usage().full().in_partition(self.name()));
+        if !log.usage().has_space(checked.len() as u64) {
+            return Err(log.usage().full_error().in_partition(self.name()));
         }
         let appended = append(checked);
         self.wake_waiters();
@@ -123,33 +127,35 @@ impl Partition {
             return Err(Error::new(ErrorKind::InvalidTopic { topic, reason }));
         }
         let log = self.log()?;
-        self.check_goes_on()?;
+        self.check_active()?;
         log.check_failure()?;
         let limit = log.config().get_max_message_bytes();
-        if size <= limit { Ok(log) } else { Err(self.rejected(Rejection::TooLarge { size, limit })) }
+        if size <= limit { Ok(log) } else { Err(self.rejected(BatchRejection::TooLarge { size, limit })) }
     }
 
     #[cold]
-    fn rejected(&self, rejection: Rejection) -> Error {
+    fn rejected(&self, rejection: BatchRejection) -> Error {
         let error = match rejection {
-            Rejection::Corrupt(malformed) => Error::new(ErrorKind::CorruptMessage { reason: malformed.to_string() }),
-            Rejection::Malformed(malformed) => {
+            BatchRejection::Corrupt(malformed) => {
+                Error::new(ErrorKind::CorruptMessage { reason: malformed.to_string() })
+            }
+            BatchRejection::Malformed(malformed) => {
                 let reason = "the batch does not conform to the record batch format";
                 Error::new(ErrorKind::InvalidRecord { reason }).caused_by(malformed)
             }
-            Rejection::Refused(reason) => Error::new(ErrorKind::InvalidRecord { reason }),
-            Rejection::Unsupported(feature) => Error::new(ErrorKind::UnsupportedVersion { feature }),
-            Rejection::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec }),
-            Rejection::TooLarge { size, limit } => Error::new(ErrorKind::RecordTooLarge { size, limit }),
-            Rejection::Records(bad) => {
-                let by_time = bad.iter().find(|record| record.fault.is_about_the_timestamp());
+            BatchRejection::NotAllowed(reason) => Error::new(ErrorKind::InvalidRecord { reason }),
+            BatchRejection::Unsupported(feature) => Error::new(ErrorKind::UnsupportedVersion { feature }),
+            BatchRejection::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec }),
+            BatchRejection::TooLarge { size, limit } => Error::new(ErrorKind::RecordTooLarge { size, limit }),
+            BatchRejection::Records(bad) => {
+                let by_time = bad.iter().find(|record| record.fault.is_timestamp_fault());
                 let kind = match by_time {
                     Some(record) => {
                         ErrorKind::InvalidTimestamp { timestamp: record.timestamp, reason: record.fault.reason() }
                     }
                     None => ErrorKind::InvalidRecord { reason: "at least one record of the batch was rejected" },
                 };
-                Error::new(kind).of_records(bad.iter().map(|record| (record.index, record.fault.reason())))
+                Error::new(kind).with_record_errors(bad.iter().map(|record| (record.index, record.fault.reason())))
             }
         };
         error.in_partition(self.name())

@@ -2,7 +2,7 @@
 
 use super::OpenBatches;
 use crate::sync::{Arc, AtomicBool, AtomicI64, Mutex, Ordering, Weak};
-use crate::topic::background::flusher::Flush;
+use crate::topic::background::flusher::FlushUrgency;
 use crate::types::Offset;
 
 /// The flushes that a partition has requested, and the batches that wait for its next sync.
@@ -45,23 +45,23 @@ impl FlushState {
     }
 
     #[inline]
-    fn pending_flag(&self, flush: Flush) -> &AtomicBool {
+    fn pending_flag(&self, flush: FlushUrgency) -> &AtomicBool {
         match flush {
-            Flush::Now => &self.immediate_pending,
-            Flush::Later => &self.delayed_pending,
+            FlushUrgency::Now => &self.immediate_pending,
+            FlushUrgency::Later => &self.delayed_pending,
         }
     }
 
     /// Marks a flush of this kind as pending. Returns true if none was, in which case the caller must queue it.
     #[inline]
-    pub(super) fn try_request(&self, flush: Flush) -> bool {
+    pub(super) fn try_request(&self, flush: FlushUrgency) -> bool {
         !self.pending_flag(flush).swap(true, Ordering::AcqRel)
     }
 
     /// Like [`try_request`](FlushState::try_request), for a delayed sync of the records below `end`.
     #[inline]
     pub(super) fn try_request_unawaited(&self, end: Offset) -> bool {
-        let is_new = self.try_request(Flush::Later);
+        let is_new = self.try_request(FlushUrgency::Later);
         if is_new {
             self.unawaited_end.store(end, Ordering::Release);
         }
@@ -69,7 +69,7 @@ impl FlushState {
     }
 
     /// Clears the pending request when its flush starts, so that later appends request another.
-    pub(super) fn take_request(&self, flush: Flush) {
+    pub(super) fn take_request(&self, flush: FlushUrgency) {
         // This must be a swap and not a store. It acquires from every append that found the flag already set, so the
         // flush sees the offsets that those appends published.
         self.pending_flag(flush).swap(false, Ordering::AcqRel);
@@ -145,7 +145,7 @@ impl FlushState {
                 std::mem::take(&mut *to_notify)
             };
             for batches in &written {
-                batches.tell();
+                batches.notify_written();
             }
         }
     }

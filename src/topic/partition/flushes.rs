@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::{Partition, RETRY_AFTER, UNAWAITED};
+use super::{Partition, RETRY_AFTER, UNAWAITED_SYNC_DELAY};
 use crate::error::Result;
 use crate::sync::Arc;
-use crate::topic::background::flusher::Flush;
+use crate::topic::background::flusher::FlushUrgency;
 use crate::types::{Durability, Offset};
 
 impl Partition {
     /// Queues a background flush that is due in `after`, unless one of this kind is already pending.
-    pub(super) fn request_flush(self: &Arc<Self>, flush: Flush, after: Duration) {
+    pub(super) fn request_flush(self: &Arc<Self>, flush: FlushUrgency, after: Duration) {
         if self.flush_state.try_request(flush) {
             self.flusher.request(self, flush, self.clock.instant() + after);
         }
@@ -18,35 +18,35 @@ impl Partition {
 
     /// Schedules a delayed background sync of the records below `end`, which is skipped if a waiting caller syncs them
     /// first.
-    pub(super) fn request_unawaited(self: &Arc<Self>, end: Offset) {
+    pub(super) fn schedule_unawaited_sync(self: &Arc<Self>, end: Offset) {
         if self.flush_state.try_request_unawaited(end) {
-            self.flusher.request(self, Flush::Later, self.clock.instant() + UNAWAITED);
+            self.flusher.request(self, FlushUrgency::Later, self.clock.instant() + UNAWAITED_SYNC_DELAY);
         }
     }
 
     /// Requests an immediate background sync if the topic or `requested` requires fsync and unsynced records exist.
     /// This is for callers that wait for a record without syncing it themselves.
-    pub(crate) fn hurry_sync(self: &Arc<Self>, wanted: Durability) {
-        let is_behind = self.log().is_ok_and(|log| log.durable() < log.log_end());
-        if is_behind && self.promises_syncs(wanted).is_ok_and(|promises| promises) {
-            self.request_flush(Flush::Now, Duration::ZERO);
+    pub(crate) fn expedite_sync(self: &Arc<Self>, requested: Durability) {
+        let has_unsynced = self.log().is_ok_and(|log| log.durable() < log.log_end());
+        if has_unsynced && self.requires_fsync(requested).is_ok_and(|is_required| is_required) {
+            self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }
     }
 
     /// Like [`after_sync`](Partition::after_sync), but leaves waking the waiters to the flush thread, for callers that
     /// must not run application code.
     pub(in crate::topic) fn wake_in_background(self: &Arc<Self>, outcome: Result<()>) {
-        if outcome.is_err() || !self.is_idle() || self.flush_state.has_notifications() {
-            self.request_flush(Flush::Now, Duration::ZERO);
+        if outcome.is_err() || !self.has_no_waiters() || self.flush_state.has_notifications() {
+            self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }
     }
 
     /// Starts a background flush, and returns the offset up to which the flusher must sync, or `None` if it has nothing
     /// to do now. The flush also covers appends that found this request already pending.
-    pub(in crate::topic) fn begin_flush(self: &Arc<Self>, flush: Flush) -> Option<Offset> {
+    pub(in crate::topic) fn begin_flush(self: &Arc<Self>, flush: FlushUrgency) -> Option<Offset> {
         self.flush_state.take_request(flush);
         let log = self.log.as_ref().ok()?;
-        if log.is_settling() {
+        if log.is_verifying_tail() {
             self.request_flush(flush, RETRY_AFTER); // retry later, so that other partitions' flushes are not delayed
             return None;
         }
@@ -54,7 +54,9 @@ impl Partition {
             (Durability::Os, _) => self.flush_state.requested_sync_end(),
             // Another thread has synced the requested records. Newer ones get their own delay, in which their senders
             // may sync them.
-            (Durability::Fsync, Flush::Later) if self.flush_state.unawaited_end() <= log.durable() => log.durable(),
+            (Durability::Fsync, FlushUrgency::Later) if self.flush_state.unawaited_end() <= log.durable() => {
+                log.durable()
+            }
             (Durability::Interval | Durability::Fsync, _) => log.log_end(),
         })
     }
@@ -68,17 +70,18 @@ impl Partition {
         if sealed.is_err() {
             self.flush_state.request_seal();
         } else if has_rolled && log.config().get_cleanup_policy().compacts() {
-            self.flusher.alarm.note_sealed();
+            self.flusher.cleaner_signal.notify_sealed();
         }
         if sealed.is_err() && synced.is_ok() && log.check_failure().is_ok() {
-            self.request_flush(Flush::Now, RETRY_AFTER);
+            self.request_flush(FlushUrgency::Now, RETRY_AFTER);
         }
         if log.check_failure().is_ok() {
-            if self.promises_syncs(Durability::Os).is_ok_and(|promises| promises) && log.durable() < log.log_end() {
+            if self.requires_fsync(Durability::Os).is_ok_and(|is_required| is_required) && log.durable() < log.log_end()
+            {
                 match synced {
                     // Appends that found a request pending have not scheduled their own.
-                    Ok(()) => self.request_unawaited(log.log_end()),
-                    Err(_) => self.request_flush(Flush::Now, RETRY_AFTER),
+                    Ok(()) => self.schedule_unawaited_sync(log.log_end()),
+                    Err(_) => self.request_flush(FlushUrgency::Now, RETRY_AFTER),
                 }
             }
             self.wake_waiters();
@@ -89,12 +92,12 @@ impl Partition {
 
     /// Runs the partition's periodic maintenance. It rolls the active segment if that is due by time, and updates the
     /// checkpoint to shorten recovery after a crash.
-    pub(crate) fn tick(self: &Arc<Self>) -> Result<()> {
+    pub(crate) fn run_maintenance(self: &Arc<Self>) -> Result<()> {
         let log = self.log()?;
         let rolled = log.roll_by_clock(self.clock.now());
         if let Ok(true) = rolled {
             self.flush_state.request_seal();
-            self.request_flush(Flush::Now, Duration::ZERO);
+            self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }
         let outcome = rolled.and_then(|_| log.checkpoint());
         if outcome.is_err() {
@@ -105,13 +108,13 @@ impl Partition {
 
     /// Syncs the data that a killed process left in the page cache, and records that in the checkpoint. A retriable
     /// failure is retried by the flush thread.
-    pub(in crate::topic) fn settle_inherited(self: &Arc<Self>) -> Result<()> {
+    pub(in crate::topic) fn sync_unverified_tail(self: &Arc<Self>) -> Result<()> {
         let log = self.log()?;
-        let settled = self.sync_to(log.log_end()).and_then(|()| log.seal_rolled()).and_then(|()| log.checkpoint());
-        if settled.is_err() && log.check_failure().is_ok() {
+        let synced = self.sync_to(log.log_end()).and_then(|()| log.seal_rolled()).and_then(|()| log.checkpoint());
+        if synced.is_err() && log.check_failure().is_ok() {
             self.flush_state.request_seal();
-            self.request_flush(Flush::Now, RETRY_AFTER);
+            self.request_flush(FlushUrgency::Now, RETRY_AFTER);
         }
-        settled
+        synced
     }
 }

@@ -27,14 +27,14 @@ use uuid::Uuid;
 use self::flush_state::FlushState;
 use self::read_marks::ReadMarks;
 pub(crate) use self::syncs::OpenBatches;
-use super::background::flusher::{Flush, Flusher};
+use super::background::flusher::{FlushUrgency, Flusher};
 use super::fetch::delayed_fetch::FetchLimits;
 use crate::clock::Clock;
 use crate::config::{IsolationLevel, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{Appended, FetchBudget, Fetched, Log, LogCounts};
+use crate::log::{AppendInfo, FetchBudget, Fetched, Log, LogCounts};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
-use crate::sys::Process;
+use crate::sys::ForkGuard;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::Waiters;
 pub(crate) use pending_write::PendingWrite;
@@ -63,15 +63,15 @@ pub struct Partition {
     flush_state: FlushState,
     /// Whether the partition's directory exists. It is set once, after the topic file lists the partition. Until then,
     /// the log is empty and gets no appends. A stale `false` only makes the reader take a lock and check again.
-    made: AtomicBool,
+    materialized: AtomicBool,
     /// The version of the topic map that first included this partition. It is 0 if the partition existed at open, and
     /// [`u64::MAX`] until the partition is published.
-    came_with: AtomicU64,
+    created_in_version: AtomicU64,
     /// Whether the topic was deleted. It is set once, before the directory is removed. If it is still unset after a
     /// read, the data came from this partition's files, and not from a recreated topic.
     deleted: AtomicBool,
     /// The process whose background threads serve this partition, or `None` for a read-only partition.
-    process: Option<Process>,
+    process: Option<ForkGuard>,
     /// Whether the broker was closed, so that no more records can arrive. It is set once, before the waiters are woken.
     closed: AtomicBool,
 }
@@ -86,7 +86,7 @@ impl Partition {
         clock: Arc<dyn Clock>,
     ) -> Self {
         let read_marks = ReadMarks::new(log.as_ref().map_or(0, Log::log_start));
-        let is_owned = !log.as_ref().is_ok_and(Log::is_followed);
+        let is_owned = !log.as_ref().is_ok_and(Log::is_externally_written);
         Partition {
             name,
             topic_id,
@@ -98,44 +98,44 @@ impl Partition {
             flusher,
             clock,
             flush_state: FlushState::new(),
-            made: AtomicBool::new(true),
-            came_with: AtomicU64::new(0),
+            materialized: AtomicBool::new(true),
+            created_in_version: AtomicU64::new(0),
             deleted: AtomicBool::new(false),
-            process: is_owned.then(Process::current),
+            process: is_owned.then(ForkGuard::current),
             closed: AtomicBool::new(false),
         }
     }
 
     /// Marks a new partition as having no directory yet. See [`Log::without_files`].
-    pub(super) fn not_made(mut self) -> Self {
-        self.made = AtomicBool::new(false);
+    pub(super) fn unmaterialized(mut self) -> Self {
+        self.materialized = AtomicBool::new(false);
         self
     }
 
     /// Returns whether the partition's directory has been created.
-    pub(crate) fn is_made(&self) -> bool {
-        self.made.load(Ordering::Acquire)
+    pub(crate) fn is_materialized(&self) -> bool {
+        self.materialized.load(Ordering::Acquire)
     }
 
     /// Records that the directory exists. The topic file must already list the partition.
-    pub(super) fn note_made(&self) {
-        self.made.store(true, Ordering::Release);
+    pub(super) fn mark_materialized(&self) {
+        self.materialized.store(true, Ordering::Release);
     }
 
     /// Marks a newly created partition as not yet published in the topic map.
-    pub(super) fn note_coming(&self) {
-        self.came_with.store(u64::MAX, Ordering::Release);
+    pub(super) fn mark_unpublished(&self) {
+        self.created_in_version.store(u64::MAX, Ordering::Release);
     }
 
     /// Records the version of the topic map that published this partition. Does nothing if it was already published.
-    pub(super) fn note_there(&self, version: u64) {
-        let _ = self.came_with.compare_exchange(u64::MAX, version, Ordering::AcqRel, Ordering::Relaxed);
+    pub(super) fn mark_published(&self, version: u64) {
+        let _ = self.created_in_version.compare_exchange(u64::MAX, version, Ordering::AcqRel, Ordering::Relaxed);
     }
 
     /// Returns the version of the topic map that first included this partition. A client that has seen an earlier
     /// version predates the partition.
-    pub(crate) fn came_with(&self) -> u64 {
-        self.came_with.load(Ordering::Acquire)
+    pub(crate) fn created_in_version(&self) -> u64 {
+        self.created_in_version.load(Ordering::Acquire)
     }
 
     /// Returns the topic id, which distinguishes topics with the same name.
@@ -161,12 +161,12 @@ impl Partition {
     }
 
     /// Fails if no more records can arrive, because the partition is deleted, closed or failed.
-    pub(crate) fn check_goes_on(&self) -> Result<()> {
+    pub(crate) fn check_active(&self) -> Result<()> {
         let log = self.log()?;
         if self.closed.load(Ordering::Acquire) {
             return Err(Error::new(ErrorKind::Closed).in_partition(&self.name));
         }
-        if log.is_followed() { Ok(()) } else { log.check_failure() }
+        if log.is_externally_written() { Ok(()) } else { log.check_failure() }
     }
 
     pub(crate) fn fetch_limits(&self) -> &FetchLimits {
@@ -191,13 +191,13 @@ impl Partition {
     }
 
     /// Returns the log if it was opened, even after the topic is deleted, so that its waiters can still be woken.
-    pub(super) fn opened(&self) -> Option<&Log> {
+    pub(super) fn opened_log(&self) -> Option<&Log> {
         self.log.as_ref().ok()
     }
 
     /// Fails if the topic was deleted.
     pub(crate) fn check_exists(&self) -> Result<()> {
-        if self.deleted.load(Ordering::Acquire) { Err(self.unknown()) } else { Ok(()) }
+        if self.deleted.load(Ordering::Acquire) { Err(self.unknown_partition_error()) } else { Ok(()) }
     }
 
     /// Returns `outcome`, or an unknown-partition error if the topic has been deleted. In that case, an error in
@@ -207,7 +207,7 @@ impl Partition {
     }
 
     #[cold]
-    fn unknown(&self) -> Error {
+    fn unknown_partition_error(&self) -> Error {
         let (topic, partition) = (self.name.topic().to_owned(), Some(self.name.partition()));
         Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition })
     }
@@ -236,16 +236,16 @@ impl Partition {
     pub(crate) fn append(
         self: &Arc<Self>,
         batch: &mut [u8],
-        wanted: Durability,
+        requested: Durability,
         synced_by_caller: bool,
-    ) -> Result<Appended> {
+    ) -> Result<AppendInfo> {
         let log = self.log()?;
-        self.after_append(log, log.append(batch, self.clock.now()), wanted, synced_by_caller)
+        self.after_append(log, log.append(batch, self.clock.now()), requested, synced_by_caller)
     }
 
     /// Appends the copy of a record that a topic has already accepted, so `max.message.bytes` does not apply. The caller wakes
     /// the waiters, and syncs the copy before it marks the source as done.
-    pub(crate) fn append_copy(self: &Arc<Self>, batch: &mut [u8]) -> Result<Appended> {
+    pub(crate) fn append_copy(self: &Arc<Self>, batch: &mut [u8]) -> Result<AppendInfo> {
         let log = self.log()?;
         self.after_append(log, log.append_copy(batch, self.clock.now()), Durability::Os, true)
     }
@@ -255,17 +255,17 @@ impl Partition {
     fn after_append(
         self: &Arc<Self>,
         log: &Log,
-        appended: Result<Appended>,
-        wanted: Durability,
+        appended: Result<AppendInfo>,
+        requested: Durability,
         synced_by_caller: bool,
-    ) -> Result<Appended> {
+    ) -> Result<AppendInfo> {
         let appended = match appended {
             Ok(appended) => appended,
             Err(error) => {
                 if log.has_unsealed() {
                     // The append rolled a segment before it failed, and that segment still needs sealing.
                     self.flush_state.request_seal();
-                    self.request_flush(Flush::Now, RETRY_AFTER);
+                    self.request_flush(FlushUrgency::Now, RETRY_AFTER);
                 }
                 return self.unless_deleted(Err(error));
             }
@@ -274,42 +274,42 @@ impl Partition {
             self.flush_state.request_seal();
         }
         let config = log.config();
-        if Durability::Os < wanted {
-            log.promise();
+        if Durability::Os < requested {
+            log.require_sync_before_close();
             self.flush_state.raise_requested_sync_end(appended.end);
         }
-        let durability = config.get_durability().max(wanted);
+        let durability = config.get_durability().max(requested);
         let flush_now = match durability {
-            Durability::Fsync => !synced_by_caller && !self.is_idle(),
+            Durability::Fsync => !synced_by_caller && !self.has_no_waiters(),
             Durability::Interval => log.is_flush_due(),
             Durability::Os => false,
         };
         if flush_now || appended.rolled {
-            self.request_flush(Flush::Now, Duration::ZERO);
+            self.request_flush(FlushUrgency::Now, Duration::ZERO);
         } else if durability == Durability::Interval {
-            self.request_flush(Flush::Later, config.get_flush_interval());
+            self.request_flush(FlushUrgency::Later, config.get_flush_interval());
         } else if durability == Durability::Fsync && !synced_by_caller {
             match config.get_durability() {
-                Durability::Fsync => self.request_unawaited(appended.end),
+                Durability::Fsync => self.schedule_unawaited_sync(appended.end),
                 // A pending delayed flush may be a whole flush interval away, so flush now.
-                Durability::Os | Durability::Interval => self.request_flush(Flush::Now, Duration::ZERO),
+                Durability::Os | Durability::Interval => self.request_flush(FlushUrgency::Now, Duration::ZERO),
             }
         }
         Ok(appended)
     }
 
-    /// Appends an encoded batch if that needs neither blocking nor a sync. See [`Log::try_store`]. As after
+    /// Appends an encoded batch if that needs neither blocking nor a sync. See [`Log::try_append_mapped`]. As after
     /// [`append`](Partition::append), the caller must wake the waiters.
     #[inline]
-    pub(crate) fn try_store(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
-        self.log.as_ref().ok()?.try_store(batch, now)
+    pub(crate) fn try_append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
+        self.log.as_ref().ok()?.try_append_mapped(batch, now)
     }
 
     /// Wakes the waiters whose targets are now visible. Their tasks may run inline, so the caller must hold no lock.
     pub(crate) fn wake_waiters(&self) {
         let Ok(log) = &self.log else { return };
         self.flush_state.notify_written();
-        if self.is_idle() {
+        if self.has_no_waiters() {
             return;
         }
         if log.check_failure().is_err() {
@@ -323,13 +323,13 @@ impl Partition {
     /// Returns whether an append has no waiters or pending notifications to serve. Call it after advancing the high
     /// watermark.
     #[inline]
-    pub(crate) fn has_nobody_waiting(&self) -> bool {
-        !self.flush_state.has_notifications() && self.is_idle()
+    pub(crate) fn has_nothing_to_notify(&self) -> bool {
+        !self.flush_state.has_notifications() && self.has_no_waiters()
     }
 
     /// Returns whether no waiter or fetch is registered. Call it after advancing the high watermark.
     #[inline]
-    fn is_idle(&self) -> bool {
+    fn has_no_waiters(&self) -> bool {
         Waiters::are_idle([&self.waiters, &self.fetches])
     }
 
@@ -340,7 +340,7 @@ impl Partition {
         log.alter(config);
         self.flush_state.reset_delayed_request();
         if config.get_durability() != Durability::Os && log.durable() < log.log_end() {
-            self.request_flush(Flush::Now, Duration::ZERO);
+            self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }
     }
 
@@ -349,17 +349,17 @@ impl Partition {
     /// after releasing its locks.
     pub(super) fn delete(&self) {
         self.deleted.store(true, Ordering::Release);
-        self.end_compaction();
+        self.cancel_compaction();
         if let Ok(log) = &self.log {
-            log.abandon(self.unknown(), self.clock.now());
+            log.abandon(self.unknown_partition_error(), self.clock.now());
         }
     }
 
     /// Cancels a running compaction, even during a throttling pause, and prevents new ones.
-    fn end_compaction(&self) {
+    fn cancel_compaction(&self) {
         if let Ok(log) = &self.log {
-            log.forbid_cleaning();
-            self.flusher.alarm.interrupt();
+            log.request_cleaner_stop();
+            self.flusher.cleaner_signal.interrupt();
         }
     }
 
@@ -373,9 +373,9 @@ impl Partition {
 
     /// Syncs and closes the log, and wakes all waiters. Appends then fail, but reads still work.
     pub(crate) fn close(&self) -> Result<()> {
-        self.end_compaction();
+        self.cancel_compaction();
         let outcome = match &self.log {
-            Ok(log) if self.is_made() => log.close(),
+            Ok(log) if self.is_materialized() => log.close(),
             _ => Ok(()), // no files to close
         };
         self.closed.store(true, Ordering::Release);
@@ -389,7 +389,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// The delay in `fsync` mode before the flush thread syncs records that no caller waits for yet. It lets a caller send
 /// many records and then sync them together, since syncing a mebibyte takes little longer than syncing one record.
-const UNAWAITED: Duration = Duration::from_millis(5);
+const UNAWAITED_SYNC_DELAY: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
 mod tests {
@@ -401,18 +401,18 @@ mod tests {
 
     /// Open batches whose write panics, as a faulty compression codec might.
     #[derive(Debug)]
-    struct Panicking;
+    struct PanickingBatches;
 
-    impl OpenBatches for Panicking {
+    impl OpenBatches for PanickingBatches {
         fn write(&self) -> bool {
             panic!("injected panic");
         }
 
-        fn tell(&self) {}
+        fn notify_written(&self) {}
     }
 
     /// Creates two `fsync` partitions, each with one unsynced record and a waiter for it.
-    fn two(broker: &Broker) -> Waiting {
+    fn two_unsynced_partitions(broker: &Broker) -> PartitionsWithWaiters {
         let add = |topic: &str| {
             broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
             let partition = broker.engine().topics.partition(&TopicPartition::new(topic, 0)).unwrap();
@@ -427,18 +427,18 @@ mod tests {
         ["a", "b"].map(add).into()
     }
 
-    type Waiting = Vec<(Arc<Partition>, Arc<Waiter>)>;
+    type PartitionsWithWaiters = Vec<(Arc<Partition>, Arc<Waiter>)>;
 
-    fn flush_with_a_panic_in_the_first() -> (tempfile::TempDir, Broker, Waiting) {
+    fn flush_with_a_panic_in_the_first() -> (tempfile::TempDir, Broker, PartitionsWithWaiters) {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path().join("data")).unwrap();
-        let partitions = two(&broker);
-        let panicking: Arc<dyn OpenBatches> = Arc::new(Panicking);
+        let partitions = two_unsynced_partitions(&broker);
+        let panicking: Arc<dyn OpenBatches> = Arc::new(PanickingBatches);
         partitions[0].0.flush_state.queue_batches(&panicking);
-        let committer = &broker.engine().topics.flusher().committer;
+        let sync_thread = &broker.engine().topics.flusher().sync_thread;
         let targets: Vec<_> = partitions.iter().map(|(partition, _)| (Arc::clone(partition), 1)).collect();
         // This mirrors `Flusher::flush`.
-        let _ = committer.panics.catch("a sync", || committer.sync_to(&targets));
+        let _ = sync_thread.panics.catch("a sync", || sync_thread.sync_to(&targets));
         (dir, broker, partitions)
     }
 
@@ -464,9 +464,9 @@ mod tests {
     }
 
     /// A waker that runs its task inline, and blocks until offset 2 is synced.
-    struct Inline(Arc<Partition>);
+    struct InlineWaker(Arc<Partition>);
 
-    impl std::task::Wake for Inline {
+    impl std::task::Wake for InlineWaker {
         fn wake(self: Arc<Self>) {
             self.0.sync_to(2).unwrap();
         }
@@ -493,8 +493,8 @@ mod tests {
             broker.create_topic("t", 1, TopicConfig::new()).unwrap();
             let partition = broker.engine().topics.partition(&TopicPartition::new("t", 0)).unwrap();
             let log = partition.log().unwrap();
-            let until = |holds: &dyn Fn() -> bool| {
-                while !holds() {
+            let until = |condition: &dyn Fn() -> bool| {
+                while !condition() {
                     thread::yield_now();
                 }
             };
@@ -502,20 +502,20 @@ mod tests {
                 let partition = Arc::clone(&partition);
                 thread::spawn(move || partition.sync_to(target).unwrap())
             };
-            let first = log.try_turn().unwrap();
+            let first = log.try_lead_sync().unwrap();
             append(&partition);
             let waiter = Arc::new(Waiter::default());
-            assert!(!waiter.poll(&std::task::Waker::from(Arc::new(Inline(Arc::clone(&partition))))));
+            assert!(!waiter.poll(&std::task::Waker::from(Arc::new(InlineWaker(Arc::clone(&partition))))));
             partition.waiters().add(1, &waiter);
             let leader = sync_to(1);
-            until(&|| log.has_forming_group());
-            let begun = faults.syncs.load(Ordering::SeqCst);
+            until(&|| log.has_waiting_sync_group());
+            let syncs_before = faults.syncs.load(Ordering::SeqCst);
             faults.hold_syncs();
-            assert!(first.end(&Ok(()), || partition.flusher.committer.request(&partition)));
-            until(&|| faults.syncs.load(Ordering::SeqCst) > begun);
+            assert!(first.finish(&Ok(()), || partition.flusher.sync_thread.request(&partition)));
+            until(&|| faults.syncs.load(Ordering::SeqCst) > syncs_before);
             append(&partition);
             let next = sync_to(2);
-            until(&|| log.has_forming_group());
+            until(&|| log.has_waiting_sync_group());
             faults.release();
             leader.join().unwrap();
             next.join().unwrap();

@@ -14,7 +14,7 @@ impl Partition {
     /// If the partition failed to open, this and all other calls return that error. After its topic is deleted, they return
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), even if a new topic has the same name.
     pub fn log_start(&self) -> Result<Offset> {
-        Ok(self.looked_at()?.log_start())
+        Ok(self.refreshed_log()?.log_start())
     }
 
     /// Returns the end (exclusive) of the readable records. Records below it are as durable as the topic requires.
@@ -23,7 +23,7 @@ impl Partition {
     ///
     /// The same as [`log_start`](Partition::log_start).
     pub fn high_watermark(&self) -> Result<Offset> {
-        Ok(self.looked_at()?.high_watermark())
+        Ok(self.refreshed_log()?.high_watermark())
     }
 
     /// Returns the end (exclusive) of the records that are readable at [`ReadCommitted`](IsolationLevel::ReadCommitted).
@@ -35,7 +35,7 @@ impl Partition {
     ///
     /// The same as [`log_start`](Partition::log_start).
     pub fn last_stable_offset(&self) -> Result<Offset> {
-        self.looked_at()?.last_stable_offset()
+        self.refreshed_log()?.last_stable_offset()
     }
 
     /// Returns the end (exclusive) of the records that are readable at `level`.
@@ -52,7 +52,7 @@ impl Partition {
     ///
     /// The same as [`log_start`](Partition::log_start).
     pub fn log_end(&self) -> Result<Offset> {
-        Ok(self.looked_at()?.log_end())
+        Ok(self.refreshed_log()?.log_end())
     }
 
     /// Looks up an offset by time, or at either end of the log.
@@ -63,7 +63,7 @@ impl Partition {
     ///
     /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if the search has to read a corrupt batch.
     pub fn list_offset(&self, spec: OffsetSpec) -> Result<Option<TimestampOffset>> {
-        self.looked_at()?.list_offset(spec)
+        self.refreshed_log()?.list_offset(spec)
     }
 
     /// Returns the leader epoch in which the record at `offset` was appended, if known.
@@ -77,7 +77,7 @@ impl Partition {
     ///
     /// The same as [`log_start`](Partition::log_start).
     pub fn size(&self) -> Result<u64> {
-        Ok(self.looked_at()?.size())
+        Ok(self.refreshed_log()?.size())
     }
 
     /// Checks that a partition of a [`ReadOnlyBroker`](crate::ReadOnlyBroker) can be read to its end.
@@ -94,7 +94,7 @@ impl Partition {
     }
 
     /// Returns the log, after refreshing it from disk if another process writes it.
-    fn looked_at(&self) -> Result<&Log> {
+    fn refreshed_log(&self) -> Result<&Log> {
         let log = self.log()?;
         log.refresh()?;
         Ok(log)

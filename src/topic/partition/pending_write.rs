@@ -46,7 +46,7 @@ impl PendingWrite {
 
     /// Asks the background thread to sync now if the write needs an fsync.
     pub(crate) fn request_sync(&self) {
-        self.partition.hurry_sync(match self.requirement {
+        self.partition.expedite_sync(match self.requirement {
             Requirement::Acknowledgeable => Durability::Os,
             Requirement::Durability(durability) => durability,
         });
@@ -54,8 +54,8 @@ impl PendingWrite {
 
     fn is_complete(&self) -> Result<bool> {
         match self.requirement {
-            Requirement::Acknowledgeable => self.partition.keeps_promises(self.end),
-            Requirement::Durability(durability) => self.partition.keeps_promise(self.end, durability),
+            Requirement::Acknowledgeable => self.partition.is_acknowledgeable(self.end),
+            Requirement::Durability(durability) => self.partition.meets_durability(self.end, durability),
         }
     }
 }

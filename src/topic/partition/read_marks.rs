@@ -11,19 +11,19 @@ use crate::types::Offset;
 
 /// The read positions of all consumers that read a partition for a group.
 #[derive(Debug, Default)]
-pub(in crate::topic) struct ReadMarks(Mutex<MarksState>);
+pub(in crate::topic) struct ReadMarks(Mutex<ReadMarksState>);
 
 #[derive(Debug, Default)]
-struct MarksState {
+struct ReadMarksState {
     /// The marks in order of registration. If a group has several, the latest one counts.
     marks: Vec<Weak<ReadMark>>,
     /// The log start up to which deletions have been compared with the marks.
-    seen: Offset,
-    unread: Unread,
+    checked_up_to: Offset,
+    unread: UnreadRanges,
 }
 
 /// The offset ranges that were deleted unread, by group. A group that had read everything has an empty list.
-pub(crate) type Unread = HashMap<Arc<str>, Vec<Range<Offset>>>;
+pub(crate) type UnreadRanges = HashMap<Arc<str>, Vec<Range<Offset>>>;
 
 /// One consumer's read position in a partition. Dropping it unregisters it.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl ReadMark {
 impl ReadMarks {
     /// Creates an empty set of marks for a log that starts at `log_start`.
     pub(in crate::topic) fn new(log_start: Offset) -> Self {
-        ReadMarks(Mutex::new(MarksState { seen: log_start, ..MarksState::default() }))
+        ReadMarks(Mutex::new(ReadMarksState { checked_up_to: log_start, ..ReadMarksState::default() }))
     }
 
     /// Registers a consumer that starts reading for `group`, and returns its mark.
@@ -60,40 +60,40 @@ impl ReadMarks {
 
     /// Records which offsets below `log_start` were deleted unread. A consumer must call this before moving its mark
     /// past deleted records.
-    pub(in crate::topic) fn look(&self, log_start: Offset) {
-        self.0.lock().look(log_start);
+    pub(in crate::topic) fn record_deletions(&self, log_start: Offset) {
+        self.0.lock().record_deletions(log_start);
     }
 
     /// Records deletions up to `log_start`, and returns the ranges deleted unread since the previous call. Every group
     /// with a known position has an entry, which may be empty.
-    pub(super) fn take_unread(&self, log_start: Offset) -> Unread {
+    pub(super) fn take_unread(&self, log_start: Offset) -> UnreadRanges {
         let mut state = self.0.lock();
-        state.look(log_start);
+        state.record_deletions(log_start);
         let mut unread = std::mem::take(&mut state.unread);
-        for group in state.known().into_keys() {
+        for group in state.positions().into_keys() {
             _ = unread.entry(group).or_default();
         }
         unread
     }
 }
 
-impl MarksState {
-    fn look(&mut self, log_start: Offset) {
-        if log_start <= self.seen {
+impl ReadMarksState {
+    fn record_deletions(&mut self, log_start: Offset) {
+        if log_start <= self.checked_up_to {
             return;
         }
-        let deleted = std::mem::replace(&mut self.seen, log_start)..log_start;
-        for (group, next) in self.known() {
+        let deleted = std::mem::replace(&mut self.checked_up_to, log_start)..log_start;
+        for (group, next) in self.positions() {
             let unread = next.max(deleted.start)..deleted.end;
             self.unread.entry(group).or_default().extend(Some(unread).filter(|unread| !unread.is_empty()));
         }
     }
 
     /// Returns the read position of each group whose position is known.
-    fn known(&self) -> HashMap<Arc<str>, Offset> {
+    fn positions(&self) -> HashMap<Arc<str>, Offset> {
         let marks = self.marks.iter().filter_map(Weak::upgrade);
-        let known = marks.map(|mark| (Arc::clone(&mark.group), mark.next.load(Ordering::Relaxed)));
-        known.filter(|(_, next)| *next != Offset::MIN).collect()
+        let positions = marks.map(|mark| (Arc::clone(&mark.group), mark.next.load(Ordering::Relaxed)));
+        positions.filter(|(_, next)| *next != Offset::MIN).collect()
     }
 }
 
@@ -108,11 +108,11 @@ mod tests {
         first.set(100);
         second.set(15);
         other.set(30);
-        marks.look(20);
+        marks.record_deletions(20);
         second.set(20); // skips to the new log start
-        marks.look(20);
+        marks.record_deletions(20);
         second.set(28);
-        marks.look(25);
+        marks.record_deletions(25);
         assert_eq!(marks.take_unread(30), HashMap::from([(g.clone(), vec![15..20, 28..30]), (h, vec![])]));
         drop((second, other, unknown));
         // The empty entry shows that the group missed nothing, so its committed offsets need not be checked.

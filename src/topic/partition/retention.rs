@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::Partition;
-use super::read_marks::{ReadMark, Unread};
+use super::read_marks::{ReadMark, UnreadRanges};
 use crate::error::Result;
-use crate::log::{Log, OldestSegment, Removed, UnfinishedOffsets, Urgency};
+use crate::log::{Log, OldestSegment, ReclaimUrgency, RetentionStats, UnfinishedOffsets};
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp};
 
@@ -31,20 +31,24 @@ impl Partition {
 
     /// Deletes the segments that the topic's retention settings allow. Time-based retention applies only if `by_age` is
     /// set.
-    pub(in crate::topic) fn enforce_retention(&self, ages_count: bool) -> Result<Removed> {
-        let removed = self.log()?.enforce_retention(self.clock.now(), ages_count);
+    pub(in crate::topic) fn enforce_retention(&self, by_age: bool) -> Result<RetentionStats> {
+        let removed = self.log()?.enforce_retention(self.clock.now(), by_age);
         // Also wake after an error, because the log start may already have moved or the log may have failed
         // permanently.
-        if !matches!(removed, Ok(Removed { segments: 0, .. })) {
+        if !matches!(removed, Ok(RetentionStats { segments: 0, .. })) {
             self.wake_all();
         }
         self.unless_deleted(removed)
     }
 
     /// Frees the space of a queue's completed records, and returns the bytes freed. The caller must wake the waiters.
-    pub(in crate::topic) fn free_finished(&self, unfinished: &UnfinishedOffsets, urgency: Urgency) -> Result<u64> {
+    pub(in crate::topic) fn free_finished(
+        &self,
+        unfinished: &UnfinishedOffsets,
+        urgency: ReclaimUrgency,
+    ) -> Result<u64> {
         let (log, now) = (self.log()?, self.clock.now());
-        log.note_shared(unfinished);
+        log.record_share_progress(unfinished);
         let deleted = log.enforce_retention(now, true);
         let rewritten = log.remove_finished(unfinished, urgency, now);
         self.unless_deleted(deleted.and_then(|deleted| Ok(deleted.bytes + rewritten?)))
@@ -58,7 +62,7 @@ impl Partition {
 
     /// Removes a segment that [`oldest_segment`](Partition::oldest_segment) returned. The caller must wake the waiters
     /// after releasing its locks.
-    pub(in crate::topic) fn remove_oldest(&self, oldest: OldestSegment) -> Result<Removed> {
+    pub(in crate::topic) fn remove_oldest(&self, oldest: OldestSegment) -> Result<RetentionStats> {
         self.unless_deleted(self.log()?.remove_oldest(oldest, self.clock.now()))
     }
 
@@ -70,18 +74,18 @@ impl Partition {
     }
 
     /// Registers a consumer that starts reading this partition for `group`, and returns its read mark.
-    pub(crate) fn mark_for(&self, group: &Arc<str>) -> Arc<ReadMark> {
+    pub(crate) fn add_read_mark(&self, group: &Arc<str>) -> Arc<ReadMark> {
         self.read_marks.add(group)
     }
 
     /// Records which groups have not read the records deleted so far. A consumer calls this before it skips past them.
-    pub(crate) fn note_unread(&self) {
-        self.read_marks.look(self.log.as_ref().map_or(0, Log::log_start));
+    pub(crate) fn record_unread_deletions(&self) {
+        self.read_marks.record_deletions(self.log.as_ref().map_or(0, Log::log_start));
     }
 
     /// Returns the offsets deleted unread since the previous call, for the groups that have a consumer on this
     /// partition.
-    pub(crate) fn take_unread(&self) -> Unread {
+    pub(crate) fn take_unread(&self) -> UnreadRanges {
         self.read_marks.take_unread(self.log.as_ref().map_or(0, Log::log_start))
     }
 }

@@ -4,19 +4,19 @@ use super::{Partition, RETRY_AFTER};
 use crate::error::Result;
 use crate::log::Log;
 use crate::sync::Arc;
-use crate::topic::background::flusher::Flush;
+use crate::topic::background::flusher::FlushUrgency;
 use crate::types::{Durability, Offset};
 
 /// A producer's unwritten batches for one partition, which the sync leader writes just before it syncs.
 pub(crate) trait OpenBatches: std::fmt::Debug + Send + Sync {
     /// Writes the batches. The caller is responsible for the sync and for waking the partition's waiters. Returns
-    /// whether the batches have waiters of their own, which need a call to [`tell`](OpenBatches::tell) once the caller
+    /// whether the batches have waiters of their own, which need a call to [`notify_written`](OpenBatches::notify_written) once the caller
     /// has released sync leadership.
     fn write(&self) -> bool;
 
     /// Notifies the batches' waiters that they were written. Their tasks may run inline, so the caller must hold no
     /// lock.
-    fn tell(&self);
+    fn notify_written(&self);
 }
 
 impl Partition {
@@ -25,10 +25,10 @@ impl Partition {
     ///
     /// Queued batches stay open while an earlier sync is running, so the records of all callers that wait for it share
     /// one batch.
-    pub(crate) fn sync_with(self: &Arc<Self>, batches: &Arc<dyn OpenBatches>) -> Result<()> {
+    pub(crate) fn write_and_sync(self: &Arc<Self>, batches: &Arc<dyn OpenBatches>) -> Result<()> {
         let log = self.log()?;
         self.flush_state.queue_batches(batches);
-        self.after_sync(log.sync_after(None, || self.write_queued(), || self.flusher.committer.request(self)))
+        self.after_sync(log.commit_group(None, || self.write_queued(), || self.flusher.sync_thread.request(self)))
     }
 
     /// Writes the batches that are queued for the next sync. The sync leader calls this.
@@ -51,7 +51,8 @@ impl Partition {
         let log = self.log()?;
         let target = target.min(log.log_end()); // a target past the log end could never be reached
         while log.durable() < target {
-            let synced = log.sync_after(Some(target), || self.write_queued(), || self.flusher.committer.request(self));
+            let synced =
+                log.commit_group(Some(target), || self.write_queued(), || self.flusher.sync_thread.request(self));
             after(self, synced)?;
         }
         Ok(())
@@ -71,7 +72,7 @@ impl Partition {
             Ok(()) => self.wake_waiters(),
             Err(error) => {
                 if log.check_failure().is_ok() {
-                    self.request_flush(Flush::Now, RETRY_AFTER);
+                    self.request_flush(FlushUrgency::Now, RETRY_AFTER);
                 }
                 self.wake_all();
                 return self.unless_deleted(Err(error));
@@ -90,14 +91,14 @@ impl Partition {
     /// `requested`. Visibility alone is not enough, because records can become visible before the topic's durability is
     /// raised.
     ///
-    /// This ignores the durability that individual appends requested. [`keeps_promises`](Partition::keeps_promises)
+    /// This ignores the durability that individual appends requested. [`is_acknowledgeable`](Partition::is_acknowledgeable)
     /// includes it.
-    pub(crate) fn keeps_promise(&self, end: Offset, wanted: Durability) -> Result<bool> {
+    pub(crate) fn meets_durability(&self, end: Offset, requested: Durability) -> Result<bool> {
         let log = self.log()?;
         if end <= log.durable() {
             return Ok(end <= log.high_watermark());
         }
-        Ok(match log.config().get_durability().max(wanted) {
+        Ok(match log.config().get_durability().max(requested) {
             Durability::Fsync => false,
             // A failed log will never run the interval sync, so report its error.
             Durability::Interval => log.check_failure().map(|()| end <= log.high_watermark())?,
@@ -107,23 +108,23 @@ impl Partition {
 
     /// Returns whether the records below `end` can be acknowledged, whichever appends wrote them.
     ///
-    /// They must pass [`keeps_promise`](Partition::keeps_promise) for the topic's own durability. In addition, the log
+    /// They must pass [`meets_durability`](Partition::meets_durability) for the topic's own durability. In addition, the log
     /// must be synced up to `end`, or up to the end of the last append that requested more than [`Durability::Os`] if
     /// that is lower. Use this check if the caller does not know what those appends requested.
-    pub(crate) fn keeps_promises(&self, end: Offset) -> Result<bool> {
+    pub(crate) fn is_acknowledgeable(&self, end: Offset) -> Result<bool> {
         let synced_end = self.flush_state.requested_sync_end().min(end);
-        Ok(self.keeps_promise(end, Durability::Os)? && synced_end <= self.log()?.durable())
+        Ok(self.meets_durability(end, Durability::Os)? && synced_end <= self.log()?.durable())
     }
 
     /// Returns whether a record with the `requested` durability is acknowledged only after an fsync, taking the topic's
     /// durability into account.
-    pub(crate) fn promises_syncs(&self, wanted: Durability) -> Result<bool> {
-        Ok(self.log()?.config().get_durability().max(wanted) == Durability::Fsync)
+    pub(crate) fn requires_fsync(&self, requested: Durability) -> Result<bool> {
+        Ok(self.log()?.config().get_durability().max(requested) == Durability::Fsync)
     }
 
     /// Returns the durability that the records below `offset` have reached, given that they were appended with
     /// `requested`.
-    pub(crate) fn durability_reached(&self, offset: Offset, wanted: Durability) -> Result<Durability> {
+    pub(crate) fn durability_reached(&self, offset: Offset, requested: Durability) -> Result<Durability> {
         let log = self.log()?;
         if log.durable() >= offset {
             return Ok(Durability::Fsync);
@@ -131,7 +132,7 @@ impl Partition {
         // The records are not synced. If the topic now requires fsync, that setting was changed after the append.
         Ok(match log.config().get_durability() {
             Durability::Interval => Durability::Interval,
-            Durability::Os | Durability::Fsync => wanted.min(Durability::Interval),
+            Durability::Os | Durability::Fsync => requested.min(Durability::Interval),
         })
     }
 }

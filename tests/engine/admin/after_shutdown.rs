@@ -8,17 +8,17 @@ use thalweg::{
 };
 
 use crate::read_mode;
-use crate::support::{Store, block_on, consumer, fast, poll_values, producer, send_each, tp};
+use crate::support::{TestDir, block_on, consumer, no_fsync, poll_values, producer, send_each, tp};
 
 /// Returns the error of a call, if any.
-fn of<T>(outcome: Result<T>) -> Option<Error> {
+fn error_of<T>(outcome: Result<T>) -> Option<Error> {
     outcome.err()
 }
 
 #[test]
 fn calls_after_shutdown_return_closed_or_work_as_documented() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let (producer, partition, schemas) = (producer(&broker), broker.partition(&tp(0)).unwrap(), broker.schemas());
     let record = || ProducerRecord::new("t", "v");
     for _ in 0..3 {
@@ -33,61 +33,61 @@ fn calls_after_shutdown_return_closed_or_work_as_documented() {
     let batch = fetched.slices().next().unwrap();
     broker.shutdown().unwrap();
 
-    let refused = [
-        ("topic", of(broker.topic("t"))),
-        ("partition", of(broker.partition(&tp(0)))),
-        ("create_topic", of(broker.create_topic("new", 1, TopicConfig::new()))),
-        ("alter_topic", of(broker.alter_topic("t", TopicConfig::new()))),
-        ("create_partitions", of(broker.create_partitions("t", 2))),
-        ("delete_topic", of(broker.delete_topic("t"))),
-        ("enforce_retention", of(broker.enforce_retention())),
-        ("compact_now", of(broker.compact_now())),
-        ("checkpoint", of(broker.checkpoint(store.dir.path().join("copy")))),
-        ("group", of(broker.group("g"))),
-        ("plan_group_offsets", of(broker.plan_group_offsets("g", &one, OffsetReset::Earliest))),
-        ("reset_group_offsets", of(broker.reset_group_offsets("g", &one, OffsetReset::Earliest))),
-        ("alter_group_offsets", of(broker.alter_group_offsets("g", &offsets))),
-        ("delete_group_offsets", of(broker.delete_group_offsets("g", &one))),
-        ("remove_group_members", of(broker.remove_group_members("g", None))),
-        ("delete_group", of(broker.delete_group("g"))),
-        ("producer", of(broker.producer(ProducerConfig::new()))),
-        ("consumer", of(broker.consumer(ConsumerConfig::new()))),
-        ("send", of(producer.send(record()))),
-        ("try_send", of(producer.try_send(record()).map_err(|refused| refused.error))),
-        ("send_async", of(block_on(producer.send_async(record())))),
-        ("send_all", of(producer.send_all([record()]))),
-        ("Producer::partitions_for", of(producer.partitions_for("t"))),
-        ("subscribe", of(consumer.subscribe(&["t"]))),
-        ("subscribe_pattern", of(consumer.subscribe_pattern("t", ()))),
-        ("assign", of(consumer.assign(&one))),
-        ("poll", of(consumer.poll(Duration::ZERO))),
-        ("poll without a subscription", of(idle.poll(Duration::ZERO))),
-        ("seek without an assignment", of(idle.seek(&tp(0), 0))),
-        ("poll_async", of(block_on(consumer.poll_async(Duration::ZERO)))),
-        ("commit_sync", of(consumer.commit_sync())),
-        ("commit_sync_offsets", of(consumer.commit_sync_offsets(&offsets))),
-        ("commit_async", of(consumer.commit_async().wait())),
-        ("commit_async_offsets", of(consumer.commit_async_offsets(&offsets).wait())),
-        ("committed", of(consumer.committed(&one))),
-        ("seek", of(consumer.seek(&tp(0), 0))),
-        ("seek_to_beginning", of(consumer.seek_to_beginning(&one))),
-        ("seek_to_end", of(consumer.seek_to_end(&[]))),
-        ("pause", of(consumer.pause(&one))),
-        ("resume", of(consumer.resume(&one))),
-        ("position", of(consumer.position(&tp(0)))),
-        ("current_lag", of(consumer.current_lag(&tp(0)))),
-        ("offsets_for_times", of(consumer.offsets_for_times(&[(tp(0), 0)]))),
-        ("beginning_offsets", of(consumer.beginning_offsets(&one))),
-        ("end_offsets", of(consumer.end_offsets(&one))),
-        ("partitions_for", of(consumer.partitions_for("t"))),
-        ("list_topics", of(consumer.list_topics())),
-        ("enforce_rebalance", of(consumer.enforce_rebalance("why"))),
-        ("group_metadata", of(consumer.group_metadata())),
-        ("append_batch", of(partition.append_batch(&batch, Acks::All))),
-        ("delete_records", of(partition.delete_records(1))),
+    let failing_calls = [
+        ("topic", error_of(broker.topic("t"))),
+        ("partition", error_of(broker.partition(&tp(0)))),
+        ("create_topic", error_of(broker.create_topic("new", 1, TopicConfig::new()))),
+        ("alter_topic", error_of(broker.alter_topic("t", TopicConfig::new()))),
+        ("create_partitions", error_of(broker.create_partitions("t", 2))),
+        ("delete_topic", error_of(broker.delete_topic("t"))),
+        ("enforce_retention", error_of(broker.enforce_retention())),
+        ("compact_now", error_of(broker.compact_now())),
+        ("checkpoint", error_of(broker.checkpoint(store.dir.path().join("copy")))),
+        ("group", error_of(broker.group("g"))),
+        ("plan_group_offsets", error_of(broker.plan_group_offsets("g", &one, OffsetReset::Earliest))),
+        ("reset_group_offsets", error_of(broker.reset_group_offsets("g", &one, OffsetReset::Earliest))),
+        ("alter_group_offsets", error_of(broker.alter_group_offsets("g", &offsets))),
+        ("delete_group_offsets", error_of(broker.delete_group_offsets("g", &one))),
+        ("remove_group_members", error_of(broker.remove_group_members("g", None))),
+        ("delete_group", error_of(broker.delete_group("g"))),
+        ("producer", error_of(broker.producer(ProducerConfig::new()))),
+        ("consumer", error_of(broker.consumer(ConsumerConfig::new()))),
+        ("send", error_of(producer.send(record()))),
+        ("try_send", error_of(producer.try_send(record()).map_err(|failing_calls| failing_calls.error))),
+        ("send_async", error_of(block_on(producer.send_async(record())))),
+        ("send_all", error_of(producer.send_all([record()]))),
+        ("Producer::partitions_for", error_of(producer.partitions_for("t"))),
+        ("subscribe", error_of(consumer.subscribe(&["t"]))),
+        ("subscribe_pattern", error_of(consumer.subscribe_pattern("t", ()))),
+        ("assign", error_of(consumer.assign(&one))),
+        ("poll", error_of(consumer.poll(Duration::ZERO))),
+        ("poll without a subscription", error_of(idle.poll(Duration::ZERO))),
+        ("seek without an assignment", error_of(idle.seek(&tp(0), 0))),
+        ("poll_async", error_of(block_on(consumer.poll_async(Duration::ZERO)))),
+        ("commit_sync", error_of(consumer.commit_sync())),
+        ("commit_sync_offsets", error_of(consumer.commit_sync_offsets(&offsets))),
+        ("commit_async", error_of(consumer.commit_async().wait())),
+        ("commit_async_offsets", error_of(consumer.commit_async_offsets(&offsets).wait())),
+        ("committed", error_of(consumer.committed(&one))),
+        ("seek", error_of(consumer.seek(&tp(0), 0))),
+        ("seek_to_beginning", error_of(consumer.seek_to_beginning(&one))),
+        ("seek_to_end", error_of(consumer.seek_to_end(&[]))),
+        ("pause", error_of(consumer.pause(&one))),
+        ("resume", error_of(consumer.resume(&one))),
+        ("position", error_of(consumer.position(&tp(0)))),
+        ("current_lag", error_of(consumer.current_lag(&tp(0)))),
+        ("offsets_for_times", error_of(consumer.offsets_for_times(&[(tp(0), 0)]))),
+        ("beginning_offsets", error_of(consumer.beginning_offsets(&one))),
+        ("end_offsets", error_of(consumer.end_offsets(&one))),
+        ("partitions_for", error_of(consumer.partitions_for("t"))),
+        ("list_topics", error_of(consumer.list_topics())),
+        ("enforce_rebalance", error_of(consumer.enforce_rebalance("why"))),
+        ("group_metadata", error_of(consumer.group_metadata())),
+        ("append_batch", error_of(partition.append_batch(&batch, Acks::All))),
+        ("delete_records", error_of(partition.delete_records(1))),
         ("Schemas::add", schemas.add(b"id", "schema", &|_| Ok(())).err().map(|error| *error.downcast().unwrap())),
     ];
-    for (call, error) in refused {
+    for (call, error) in failing_calls {
         let kind = error.as_ref().map(Error::kind);
         assert_eq!(kind, Some(&ErrorKind::Closed), "{call}");
     }
@@ -118,23 +118,23 @@ fn calls_after_shutdown_return_closed_or_work_as_documented() {
 fn consumer_close_after_broker_close_reports_uncommitted_offsets() {
     let ends: [fn(Consumer) -> Result<()>; 2] = [Consumer::close, |consumer| block_on(consumer.close_async())];
     for end in ends {
-        let store = Store::new();
-        let broker = store.open_with_topic(1, fast());
-        let [mut behind, mut done] = ["behind", "done"].map(|group| {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
+        let [mut uncommitted, mut done] = ["behind", "done"].map(|group| {
             let config = ConsumerConfig::new().group_id(group).auto_commit_interval(Duration::ZERO);
             broker.consumer(config).unwrap()
         });
-        for consumer in [&mut behind, &mut done] {
+        for consumer in [&mut uncommitted, &mut done] {
             consumer.subscribe(&["t"]).unwrap();
             consumer.poll(Duration::ZERO).unwrap();
         }
         send_each(&broker, ["v"]);
-        assert_eq!(poll_values(&mut behind, 1).len(), 1);
+        assert_eq!(poll_values(&mut uncommitted, 1).len(), 1);
         assert_eq!(poll_values(&mut done, 1).len(), 1);
         assert!(done.poll(Duration::ZERO).unwrap().is_empty()); // auto-commits
         broker.close().unwrap();
         end(done).unwrap();
-        let error = end(behind).unwrap_err();
+        let error = end(uncommitted).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::Closed);
         assert!(error.to_string().ends_with("close consumers first"), "{error}");
     }

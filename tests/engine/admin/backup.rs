@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use thalweg::{Broker, CheckpointReport, Durability, ErrorKind, FetchOptions, Offset, Severity, TopicConfig, verify};
 
-use crate::support::{Store, all_values, consumer, fast, open, producer, send_each, tp};
+use crate::support::{TestDir, all_values, consumer, no_fsync, open, producer, send_each, tp};
 
 fn value(offset: Offset) -> Vec<u8> {
     offset.to_be_bytes().repeat(4)
@@ -43,8 +43,8 @@ fn copy_of(broker: &Broker) -> (tempfile::TempDir, std::path::PathBuf, Checkpoin
 /// Defends D17.
 #[test]
 fn backup_is_complete_and_independent_of_source() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast().internal_segment_bytes(700));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync().internal_segment_bytes(700));
     send_each(&broker, (0..50).map(value));
     consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 33.into())]).unwrap();
     let (_dir, copy, report) = copy_of(&broker);
@@ -67,8 +67,8 @@ fn backup_is_complete_and_independent_of_source() {
 
 #[test]
 fn backup_survives_deletion_of_source_segments() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(700));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(700));
     send_each(&broker, (0..50).map(value));
     let (_dir, copy, _) = copy_of(&broker);
     broker.partition(&tp(0)).unwrap().delete_records(50).unwrap();
@@ -80,8 +80,8 @@ fn backup_survives_deletion_of_source_segments() {
 #[test]
 fn backup_preserves_empty_log_and_log_start() {
     for deleted in [0, 23, 50] {
-        let store = Store::new();
-        let broker = store.open_with_topic(1, fast().internal_segment_bytes(700));
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(700));
         if deleted > 0 {
             send_each(&broker, (0..50).map(value));
             broker.partition(&tp(0)).unwrap().delete_records(deleted).unwrap();
@@ -93,12 +93,12 @@ fn backup_preserves_empty_log_and_log_start() {
 
 #[test]
 fn backup_rejects_non_empty_target_and_target_inside_source() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let dir = tempfile::tempdir().unwrap();
     broker.checkpoint(dir.path()).unwrap(); // an empty target is accepted
-    let refused = broker.checkpoint(dir.path()).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::Io { .. }), "{refused}");
+    let error = broker.checkpoint(dir.path()).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::Io { .. }), "{error}");
     let inside = broker.checkpoint(store.dir.path().join("backup")).unwrap_err();
     assert!(matches!(inside.kind(), ErrorKind::IllegalArgument { .. }), "{inside}");
     check_copy(dir.path());
@@ -106,8 +106,8 @@ fn backup_rejects_non_empty_target_and_target_inside_source() {
 
 #[test]
 fn backup_fails_if_a_partition_failed_to_load() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     broker.close().unwrap();
     fs::remove_dir_all(store.dir.path().join("t-1")).unwrap();
     let broker = store.open();
@@ -117,9 +117,9 @@ fn backup_fails_if_a_partition_failed_to_load() {
 }
 
 /// Sets the stop flag on drop, so that the other threads also stop if this one panics.
-struct StopAtTheEnd<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for StopAtTheEnd<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -129,7 +129,7 @@ impl Drop for StopAtTheEnd<'_> {
 #[test]
 fn backup_under_load_is_prefix_that_covers_its_commits() {
     for durability in [Durability::Os, Durability::Fsync] {
-        let store = Store::new();
+        let store = TestDir::new();
         let config = TopicConfig::new().durability(durability).internal_segment_bytes(10_000).index_interval_bytes(200);
         let broker = store.open_with_topic(1, config.retention_bytes(Some(50_000)));
         let stop = AtomicBool::new(false);
@@ -159,12 +159,12 @@ fn backup_under_load_is_prefix_that_covers_its_commits() {
                     broker.enforce_retention().unwrap();
                     created += 1;
                     if [5, 50].contains(&created) {
-                        broker.create_topic(&format!("new{created}"), 1, fast()).unwrap();
+                        broker.create_topic(&format!("new{created}"), 1, no_fsync()).unwrap();
                     }
                 }
                 consumer.close().unwrap();
             });
-            let _stop = StopAtTheEnd(&stop);
+            let _stop = StopOnDrop(&stop);
             let (mut before, mut copies) = (0, 0);
             while copies < 3 {
                 let acknowledged = broker.partition(&tp(0)).unwrap().high_watermark().unwrap();
@@ -191,7 +191,7 @@ fn backup_under_load_is_prefix_that_covers_its_commits() {
 
 #[test]
 fn backup_preserves_log_end_after_offset_gap() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     send_each(&broker, (0..3).map(value));
     broker.close().unwrap();
@@ -210,12 +210,12 @@ fn backup_preserves_log_end_after_offset_gap() {
 #[test]
 #[cfg(unix)]
 fn backup_into_source_is_rejected_through_symlinks_and_dot_dot() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let elsewhere = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(store.dir.path(), elsewhere.path().join("link")).unwrap();
     let name = store.dir.path().file_name().unwrap();
-    let before = store.names_of_topic();
+    let before = store.topic_entries();
     for target in [
         store.dir.path().join("backup"),
         elsewhere.path().join("link/backup"),
@@ -223,10 +223,10 @@ fn backup_into_source_is_rejected_through_symlinks_and_dot_dot() {
         store.dir.path().join("..").join(name).join("backup"),
         elsewhere.path().join("none/../link/backup"),
     ] {
-        let refused = broker.checkpoint(&target).unwrap_err();
-        assert!(matches!(refused.kind(), ErrorKind::IllegalArgument { .. }), "{}: {refused}", target.display());
+        let error = broker.checkpoint(&target).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{}: {error}", target.display());
     }
-    assert_eq!(store.names_of_topic(), before);
+    assert_eq!(store.topic_entries(), before);
     assert!(
         !fs::read_dir(store.dir.path()).unwrap().any(|entry| entry
             .unwrap()
@@ -238,9 +238,9 @@ fn backup_into_source_is_rejected_through_symlinks_and_dot_dot() {
 }
 
 /// Modifies a directory so that its log ends inside a segment that the source and the backup share by a hard link.
-type Change = fn(&Path, &[Offset]);
+type TruncateLog = fn(&Path, &[Offset]);
 
-fn lose_from(directory: &Path, bases: &[Offset], lost: std::ops::Range<usize>) {
+fn remove_segments(directory: &Path, bases: &[Offset], lost: std::ops::Range<usize>) {
     for base in &bases[lost] {
         fs::remove_file(directory.join(format!("t-0/{base:020}.log"))).unwrap();
     }
@@ -249,16 +249,16 @@ fn lose_from(directory: &Path, bases: &[Offset], lost: std::ops::Range<usize>) {
 /// Defends D17.
 #[test]
 fn truncating_source_or_backup_leaves_the_other_intact() {
-    let changes: [Change; 4] = [
+    let changes: [TruncateLog; 4] = [
         |directory, bases| {
-            lose_from(directory, bases, 2..3);
+            remove_segments(directory, bases, 2..3);
             thalweg::repair(directory, &thalweg::RepairOptions::new().cut_damage(true)).unwrap();
         },
         |directory, bases| {
-            lose_from(directory, bases, 2..bases.len());
+            remove_segments(directory, bases, 2..bases.len());
             thalweg::repair(directory, &thalweg::RepairOptions::new().accept_loss(true)).unwrap();
         },
-        |directory, bases| lose_from(directory, bases, 2..bases.len()), // on.corruption=truncate
+        |directory, bases| remove_segments(directory, bases, 2..bases.len()), // on.corruption=truncate
         |directory, bases| {
             // Corrupt a log that has no checkpoint.
             fs::remove_file(directory.join("t-0/thalweg-checkpoint")).unwrap();
@@ -275,7 +275,7 @@ fn truncating_source_or_backup_leaves_the_other_intact() {
             let dir = tempfile::tempdir().unwrap();
             let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
             let broker = open(&data).unwrap();
-            let config = fast().internal_segment_bytes(500).on_corruption(thalweg::OnCorruption::Truncate);
+            let config = no_fsync().internal_segment_bytes(500).on_corruption(thalweg::OnCorruption::Truncate);
             broker.create_topic("t", 1, config.clone()).unwrap();
             send_each(&broker, (0..30).map(|_| "v"));
             broker.checkpoint(&backup).unwrap();

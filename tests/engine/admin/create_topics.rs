@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::{BrokerConfig, CleanupPolicy, Durability, ErrorKind, TimestampType, TopicConfig};
 
-use crate::support::{Store, fast};
+use crate::support::{TestDir, no_fsync};
 
 /// Returns a configuration in which every setting differs from its default.
 fn unusual() -> TopicConfig {
@@ -40,7 +40,7 @@ fn unusual() -> TopicConfig {
 
 #[test]
 fn every_topic_setting_survives_restart() {
-    let store = Store::new();
+    let store = TestDir::new();
     let defaults = TopicConfig::new().to_properties();
     assert!(unusual().to_properties().iter().zip(&defaults).all(|(a, b)| a != b), "a setting was left at its default");
 
@@ -48,7 +48,7 @@ fn every_topic_setting_survives_restart() {
     let created = broker.create_topic("unusual", 7, unusual()).unwrap();
     broker.create_topic("plain", 1, TopicConfig::new()).unwrap();
     broker.close().unwrap();
-    for open in [Store::open, Store::open_after_kill, Store::open] {
+    for open in [TestDir::open, TestDir::open_after_kill, TestDir::open] {
         let broker = open(&store);
         let names: Vec<_> = broker.topics().iter().map(|topic| topic.name().to_owned()).collect();
         assert_eq!(names, ["plain", "unusual"]);
@@ -62,7 +62,7 @@ fn every_topic_setting_survives_restart() {
 
 #[test]
 fn invalid_name_partition_count_or_config_creates_nothing() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let names =
         || -> Vec<_> { std::fs::read_dir(store.dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect() };
@@ -82,7 +82,7 @@ fn invalid_name_partition_count_or_config_creates_nothing() {
 
 #[test]
 fn duplicate_name_and_dot_underscore_collision_are_rejected() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     broker.create_topic("a.b", 1, TopicConfig::new()).unwrap();
     let error = broker.create_topic("a.b", 1, TopicConfig::new()).unwrap_err();
@@ -94,7 +94,7 @@ fn duplicate_name_and_dot_underscore_collision_are_rejected() {
 
 #[test]
 fn longest_topic_name_survives_restart() {
-    let store = Store::new();
+    let store = TestDir::new();
     let name = "x".repeat(249);
     let broker = store.open();
     broker.create_topic(&name, 1, TopicConfig::new()).unwrap();
@@ -104,7 +104,7 @@ fn longest_topic_name_survives_restart() {
 
 #[test]
 fn concurrent_creation_of_one_topic_succeeds_once() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let created = std::thread::scope(|scope| {
         let create = || broker.create_topic("t", 3, TopicConfig::new()).is_ok();
@@ -116,10 +116,10 @@ fn concurrent_creation_of_one_topic_succeeds_once() {
 
 #[test]
 fn interrupted_topic_creation_is_rolled_back() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(3, TopicConfig::new());
     broker.close().unwrap();
-    store.set_state("creating"); // a topic exists only once its file has no state line
+    store.set_topic_state("creating"); // a topic exists only once its file has no state line
     let broker = store.open();
     assert_eq!(broker.recovery().removed.len(), 3);
     assert!(broker.topics().is_empty());
@@ -128,7 +128,7 @@ fn interrupted_topic_creation_is_rolled_back() {
 
 #[test]
 fn topic_creation_never_takes_over_existing_directory() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let photos = store.dir.path().join("photos-2");
     std::fs::create_dir(&photos).unwrap();
@@ -142,7 +142,7 @@ fn topic_creation_never_takes_over_existing_directory() {
 
 #[test]
 fn corrupt_topic_file_affects_only_its_topic() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     broker.create_topic("other", 1, TopicConfig::new()).unwrap();
     broker.close().unwrap();
@@ -160,7 +160,7 @@ fn corrupt_topic_file_affects_only_its_topic() {
 
 #[test]
 fn codec_that_is_not_compiled_in_is_rejected() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     for codec in [thalweg::Compression::Gzip, thalweg::Compression::Lz4, thalweg::Compression::Zstd] {
         let config = TopicConfig::new().compression_type(codec);
@@ -182,18 +182,18 @@ fn codec_that_is_not_compiled_in_is_rejected() {
 
 #[test]
 fn portable_topic_names_setting_rejects_non_portable_names() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().portable_topic_names(true));
-    broker.create_topic("Orders", 1, fast()).unwrap();
+    broker.create_topic("Orders", 1, no_fsync()).unwrap();
     for name in ["orders", "con", "x."] {
-        let error = broker.create_topic(name, 1, fast()).unwrap_err();
+        let error = broker.create_topic(name, 1, no_fsync()).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{name}: {error}");
     }
     broker.close().unwrap();
     if cfg!(target_os = "linux") {
         let broker = store.open();
         for name in ["orders", "con", "x."] {
-            drop(broker.create_topic(name, 1, fast()).unwrap());
+            drop(broker.create_topic(name, 1, no_fsync()).unwrap());
         }
     }
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use thalweg::{Broker, BrokerConfig, ErrorKind, TopicConfig};
 
-use crate::support::{Store, all_values, fast, needs_maps, send_each, tp};
+use crate::support::{TestDir, all_values, no_fsync, send_each, skip_without_mmap, tp};
 
 fn small() -> TopicConfig {
-    fast().internal_segment_bytes(1000).retention(None)
+    no_fsync().internal_segment_bytes(1000).retention(None)
 }
 
 /// Returns whether this process maps a deleted segment of `store`, or has one open.
-fn holds_deleted_files(store: &Store) -> bool {
+fn holds_deleted_files(store: &TestDir) -> bool {
     let dir = store.dir.path().to_str().unwrap();
     let is_deleted = |line: &str| line.contains(dir) && line.contains(".log") && line.ends_with("(deleted)");
     let maps = fs::read_to_string("/proc/self/maps").unwrap();
@@ -23,7 +23,7 @@ fn holds_deleted_files(store: &Store) -> bool {
 
 #[test]
 fn stats_count_topics_partitions_segments_and_bytes() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().store_max_bytes(Some(1 << 30)));
     let empty = broker.stats();
     assert_eq!((empty.topics, empty.partitions, empty.segments, empty.bytes), (0, 0, 0, 0));
@@ -43,10 +43,10 @@ fn stats_count_topics_partitions_segments_and_bytes() {
 
 #[test]
 fn pinned_bytes_are_released_with_last_reader() {
-    if needs_maps() {
+    if skip_without_mmap() {
         return;
     }
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, small());
     send_each(&broker, (0..50).map(|_| [7; 40]));
     let before = broker.stats().bytes;
@@ -73,10 +73,10 @@ fn pinned_bytes_are_released_with_last_reader() {
 
 #[test]
 fn evicted_map_with_live_slice_counts_as_pinned() {
-    if needs_maps() {
+    if skip_without_mmap() {
         return;
     }
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, small());
     send_each(&broker, (0..50).map(|_| [7; 40]));
     broker.close().unwrap();
@@ -99,10 +99,10 @@ fn evicted_map_with_live_slice_counts_as_pinned() {
 
 #[test]
 fn fetched_records_of_deleted_topic_are_pinned_until_dropped() {
-    if needs_maps() {
+    if skip_without_mmap() {
         return;
     }
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, small());
     send_each(&broker, (0..50).map(|_| [7; 40]));
     let fetched = broker.partition(&tp(0)).unwrap().fetch(0, &Default::default()).unwrap();
@@ -115,7 +115,7 @@ fn fetched_records_of_deleted_topic_are_pinned_until_dropped() {
 
 #[test]
 fn invalid_broker_config_fails_before_creating_directory() {
-    let store = Store::new();
+    let store = TestDir::new();
     let path = store.dir.path().join("data");
     let error = Broker::open_with(&path, BrokerConfig::new().max_mapped_segments(0)).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidConfig { key, .. } if key == "max.mapped.segments"), "{error}");
@@ -124,7 +124,7 @@ fn invalid_broker_config_fails_before_creating_directory() {
 
 #[test]
 fn retention_runs_at_configured_check_interval() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().log_retention_check_interval(Duration::from_millis(1)));
     broker.create_topic("t", 1, small()).unwrap();
     send_each(&broker, (0..50).map(|_| [7; 40]));

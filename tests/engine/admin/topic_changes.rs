@@ -9,22 +9,23 @@ use thalweg::{
 };
 
 use crate::support::{
-    Store, all_values, consumer, eventually, fast, is_unknown, needs_maps, poll_values, producer, send_each, tp,
+    TestDir, all_values, consumer, eventually, is_unknown_topic, no_fsync, poll_values, producer, send_each,
+    skip_without_mmap, tp,
 };
 
-const INTERNAL: &str = "__consumer_offsets";
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(60);
 
 fn assert_unknown<T: std::fmt::Debug>(outcome: Result<T>) {
-    assert!(outcome.as_ref().is_err_and(is_unknown), "{outcome:?}");
+    assert!(outcome.as_ref().is_err_and(is_unknown_topic), "{outcome:?}");
 }
 
 #[test]
 fn altered_config_applies_immediately_and_survives_restart() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     let producer = producer(&broker);
     let send = |len: usize| {
         let value = vec![7; len];
@@ -34,7 +35,7 @@ fn altered_config_applies_immediately_and_survives_restart() {
     assert_eq!(send(5000).unwrap().timestamp, 1000);
     let id = broker.topic("t").unwrap().id();
 
-    let small = fast().max_message_bytes(1000).message_timestamp_type(TimestampType::LogAppendTime);
+    let small = no_fsync().max_message_bytes(1000).message_timestamp_type(TimestampType::LogAppendTime);
     let altered = broker.alter_topic("t", small.clone()).unwrap();
     assert_eq!((altered.config(), altered.id(), altered.partitions()), (&small, id, 2));
     large(send(5000).unwrap_err());
@@ -51,63 +52,63 @@ fn altered_config_applies_immediately_and_survives_restart() {
 
 #[test]
 fn retention_and_cleanup_policy_follow_altered_config() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(500));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(500));
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
     assert_eq!(broker.enforce_retention().unwrap(), 0);
-    broker.alter_topic("t", fast().internal_segment_bytes(500).retention_bytes(Some(1000))).unwrap();
+    broker.alter_topic("t", no_fsync().internal_segment_bytes(500).retention_bytes(Some(1000))).unwrap();
     assert!(broker.enforce_retention().unwrap() > 1000);
-    broker.alter_topic("t", fast().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
-    let refused = producer(&broker).send(ProducerRecord::new("t", "no key")).unwrap().wait().unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::InvalidRecord { .. }), "{refused}");
+    broker.alter_topic("t", no_fsync().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
+    let rejection = producer(&broker).send(ProducerRecord::new("t", "no key")).unwrap().wait().unwrap_err();
+    assert!(matches!(rejection.kind(), ErrorKind::InvalidRecord { .. }), "{rejection}");
 }
 
 /// Defends D5.
 #[test]
 fn ack_meets_topic_durability_at_completion_time() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = producer(&broker);
     let send = || producer.send(ProducerRecord::new("t", "v")).unwrap();
     let before = send();
-    broker.alter_topic("t", fast().durability(Durability::Fsync)).unwrap();
+    broker.alter_topic("t", no_fsync().durability(Durability::Fsync)).unwrap();
     assert_eq!(before.wait().unwrap().durability, Durability::Fsync);
     assert_eq!(send().wait().unwrap().durability, Durability::Fsync);
-    broker.alter_topic("t", fast()).unwrap();
+    broker.alter_topic("t", no_fsync()).unwrap();
     send().wait().unwrap();
     assert_eq!(all_values(&broker).len(), 3);
 }
 
 #[test]
 fn rejected_topic_changes_change_nothing() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap(); // creates the internal topic
     let invalid = |outcome: Result<thalweg::TopicDescription>| {
         let error = outcome.unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
     };
-    invalid(broker.alter_topic(INTERNAL, fast()));
-    invalid(broker.create_partitions(INTERNAL, 60));
-    assert!(matches!(broker.delete_topic(INTERNAL).unwrap_err().kind(), ErrorKind::InvalidTopic { .. }));
-    assert_unknown(broker.alter_topic("x", fast()));
+    invalid(broker.alter_topic(OFFSETS_TOPIC, no_fsync()));
+    invalid(broker.create_partitions(OFFSETS_TOPIC, 60));
+    assert!(matches!(broker.delete_topic(OFFSETS_TOPIC).unwrap_err().kind(), ErrorKind::InvalidTopic { .. }));
+    assert_unknown(broker.alter_topic("x", no_fsync()));
     assert_unknown(broker.create_partitions("x", 3));
     assert_unknown(broker.delete_topic("x"));
-    let error = broker.alter_topic("t", fast().segment_bytes(1)).unwrap_err();
+    let error = broker.alter_topic("t", no_fsync().segment_bytes(1)).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidConfig { .. }), "{error}");
     for requested in [i32::MIN, 0, 1, 2, thalweg::MAX_PARTITIONS + 1] {
         let error = broker.create_partitions("t", requested).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InvalidPartitions { requested });
     }
     let topic = broker.topic("t").unwrap();
-    assert_eq!((topic.partitions(), topic.config()), (2, &fast()));
-    assert_eq!(store.names_of_topic(), ["t-0", "t-1", "t.topic"]);
+    assert_eq!((topic.partitions(), topic.config()), (2, &no_fsync()));
+    assert_eq!(store.topic_entries(), ["t-0", "t-1", "t.topic"]);
 }
 
 #[test]
 fn added_partitions_are_used_by_running_producers_and_consumers() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = broker.producer(ProducerConfig::new().linger(LONG).max_block(Duration::ZERO)).unwrap();
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
@@ -133,8 +134,8 @@ fn added_partitions_are_used_by_running_producers_and_consumers() {
 
 #[test]
 fn directories_of_interrupted_create_partitions_are_removed() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     broker.close().unwrap();
     let before = fs::read(store.dir.path().join("t.topic")).unwrap();
     let broker = store.open();
@@ -155,8 +156,8 @@ fn directories_of_interrupted_create_partitions_are_removed() {
 
 #[test]
 fn deleted_topic_invalidates_handles_and_offsets_and_frees_its_name() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast().internal_segment_bytes(500));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync().internal_segment_bytes(500));
     let id = broker.topic("t").unwrap().id();
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
     let mut group = consumer(&broker, "g");
@@ -165,7 +166,7 @@ fn deleted_topic_invalidates_handles_and_offsets_and_frees_its_name() {
     let fetched = partition.fetch(0, &Default::default()).unwrap();
 
     broker.delete_topic("t").unwrap();
-    assert!(store.names_of_topic().is_empty());
+    assert!(store.topic_entries().is_empty());
     assert_unknown(broker.topic("t"));
     assert_unknown(broker.delete_topic("t"));
     assert_unknown(broker.partition(&tp(0)));
@@ -177,7 +178,7 @@ fn deleted_topic_invalidates_handles_and_offsets_and_frees_its_name() {
     assert_old_handle_fails();
     assert_eq!(fetched.decode(true).unwrap().len(), 50, "fetched data should stay readable");
 
-    let topic = broker.create_topic("t", 2, fast()).unwrap();
+    let topic = broker.create_topic("t", 2, no_fsync()).unwrap();
     assert_ne!(topic.id(), id);
     assert_old_handle_fails();
     assert!(group.committed(&[tp(0), tp(1), tp(2)]).unwrap().iter().all(|(_, committed)| committed.is_none()));
@@ -193,15 +194,15 @@ fn deleted_topic_invalidates_handles_and_offsets_and_frees_its_name() {
 
 #[test]
 fn open_batch_is_not_written_to_recreated_topic() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = broker.producer(ProducerConfig::new().linger(LONG).max_block(Duration::ZERO)).unwrap();
     let send = || producer.send(ProducerRecord::new("t", "v")).unwrap();
     let (first, second) = (send(), send());
     broker.delete_topic("t").unwrap();
     assert_unknown(first.wait());
     assert_unknown(send().wait());
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     assert_unknown(second.wait());
     assert_eq!(send().wait().unwrap().offset, 0);
     producer.flush().unwrap();
@@ -211,11 +212,11 @@ fn open_batch_is_not_written_to_recreated_topic() {
 
 #[test]
 fn idle_producer_releases_log_of_deleted_topic() {
-    if needs_maps() {
+    if skip_without_mmap() {
         return;
     }
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["v"]); // the first record creates the map
     assert_eq!(all_values(&broker), [b"v"]);
     let producer = broker.producer(ProducerConfig::new().linger(LONG)).unwrap();
@@ -232,16 +233,16 @@ fn idle_producer_releases_log_of_deleted_topic() {
 
 #[test]
 fn consumer_position_does_not_carry_over_to_recreated_topic() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    broker.create_topic("other", 1, fast()).unwrap();
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    broker.create_topic("other", 1, no_fsync()).unwrap();
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
     let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let mut group = broker.consumer(config).unwrap();
     group.subscribe(&["t", "other"]).unwrap();
     assert_eq!(poll_values(&mut group, 50).len(), 50);
     broker.delete_topic("t").unwrap();
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     assert!(matches!(group.commit_sync().unwrap_err().kind(), ErrorKind::InconsistentTopicId { .. }));
     assert_eq!(group.committed(&[tp(0)]).unwrap()[0].1, None);
     assert_eq!(send_each(&broker, ["new"]), [0]);
@@ -256,15 +257,15 @@ fn consumer_position_does_not_carry_over_to_recreated_topic() {
     assert_eq!(group.assignment(), [TopicPartition::new("other", 0)]);
     broker.delete_topic("other").unwrap();
     assert!(group.poll(Duration::ZERO).unwrap().is_empty() && group.assignment().is_empty());
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     send_each(&broker, ["newest"]);
     assert_eq!(poll_values(&mut group, 1), [(0, 0, b"newest".to_vec())]);
 }
 
 #[test]
 fn topic_deletion_fails_assigned_poll_but_not_subscribed_poll() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let [mut assigned, mut subscribed] = ["g", "h"].map(|group| consumer(&broker, group));
     assigned.assign(&[tp(0)]).unwrap();
     subscribed.subscribe(&["t"]).unwrap();
@@ -274,7 +275,7 @@ fn topic_deletion_fails_assigned_poll_but_not_subscribed_poll() {
         let subscribed = scope.spawn(move || subscribed.poll(LONG).map(|records| records.len()));
         broker.delete_topic("t").unwrap();
         assert_unknown(assigned.join().unwrap());
-        broker.create_topic("t", 1, fast()).unwrap();
+        broker.create_topic("t", 1, no_fsync()).unwrap();
         send_each(&broker, ["new"]);
         assert_eq!(subscribed.join().unwrap().unwrap(), 1, "the subscriber should wait for the topic to be recreated");
     });
@@ -282,8 +283,8 @@ fn topic_deletion_fails_assigned_poll_but_not_subscribed_poll() {
 
 #[test]
 fn appends_racing_with_topic_deletion_succeed_or_fail_cleanly() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast().internal_segment_bytes(2000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync().internal_segment_bytes(2000));
     let done = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         let senders: Vec<_> = (0..3)
@@ -294,7 +295,7 @@ fn appends_racing_with_topic_deletion_succeed_or_fail_cleanly() {
                     while !done.load(std::sync::atomic::Ordering::SeqCst) {
                         match producer.send(ProducerRecord::new("t", &[7; 100])).unwrap().wait() {
                             Ok(_) => sent += 1,
-                            Err(error) => assert!(is_unknown(&error), "{error}"),
+                            Err(error) => assert!(is_unknown_topic(&error), "{error}"),
                         }
                         let _ = broker.enforce_retention().unwrap();
                     }
@@ -304,7 +305,7 @@ fn appends_racing_with_topic_deletion_succeed_or_fail_cleanly() {
             .collect();
         for round in 0..20 {
             broker.delete_topic("t").unwrap();
-            let config = if round % 2 == 0 { TopicConfig::new() } else { fast() };
+            let config = if round % 2 == 0 { TopicConfig::new() } else { no_fsync() };
             broker.create_topic("t", 2, config.internal_segment_bytes(2000)).unwrap();
         }
         done.store(true, std::sync::atomic::Ordering::SeqCst);
@@ -320,37 +321,37 @@ fn appends_racing_with_topic_deletion_succeed_or_fail_cleanly() {
 
 #[test]
 fn interrupted_topic_deletion_is_completed_on_open() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync());
     send_each(&broker, ["a", "b"]);
     consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 2.into())]).unwrap();
     broker.close().unwrap();
-    store.set_state("deleting");
+    store.set_topic_state("deleting");
     let aside = "t-1.0123456789abcdef0123456789abcdef-delete";
     fs::rename(store.dir.path().join("t-1"), store.dir.path().join(aside)).unwrap();
     let broker = store.open();
     assert_eq!(broker.recovery().removed, [aside, "t-0", "t-2"]);
     assert!(broker.recovery().failed.is_empty());
-    assert!(store.names_of_topic().is_empty());
+    assert!(store.topic_entries().is_empty());
     assert_unknown(broker.topic("t"));
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     assert_eq!(consumer(&broker, "g").committed(&[tp(0)]).unwrap()[0].1, None);
 }
 
 #[test]
 fn topic_with_longest_name_can_be_deleted() {
-    let store = Store::new();
+    let store = TestDir::new();
     let name = "x".repeat(249);
     let broker = store.open();
-    broker.create_topic(&name, 11, fast()).unwrap();
+    broker.create_topic(&name, 11, no_fsync()).unwrap();
     broker.delete_topic(&name).unwrap();
-    broker.create_topic(&name, 1, fast()).unwrap();
+    broker.create_topic(&name, 1, no_fsync()).unwrap();
 }
 
 #[test]
 fn kafka_delete_directories_are_removed_and_future_and_stray_ignored() {
-    let store = Store::new();
-    store.open_with_topic(1, fast()).close().unwrap();
+    let store = TestDir::new();
+    store.open_with_topic(1, no_fsync()).close().unwrap();
     let unique = "0123456789abcdef0123456789abcdef";
     for suffix in ["-delete", "-future", "-stray"] {
         let dir = store.dir.path().join(format!("t-0.{unique}{suffix}"));
@@ -365,7 +366,7 @@ fn kafka_delete_directories_are_removed_and_future_and_stray_ignored() {
 
 #[test]
 fn empty_kafka_topic_is_adopted() {
-    let store = Store::new();
+    let store = TestDir::new();
     store.open().close().unwrap();
     for number in 0..2 {
         let dir = store.dir.path().join(format!("k-{number}"));
@@ -390,15 +391,15 @@ fn compressed_batch_stays_readable_after_max_message_bytes_is_lowered() {
     if !codec.is_supported() {
         return;
     }
-    let store = Store::new();
+    let store = TestDir::new();
     let large = 4 << 20;
-    let broker = store.open_with_topic(1, fast().max_message_bytes(large));
+    let broker = store.open_with_topic(1, no_fsync().max_message_bytes(large));
     let config = ProducerConfig::new().compression_type(codec).batch_size(large).max_request_size(large);
     let producer = broker.producer(config).unwrap();
     let value = vec![0; 3 << 20]; // a few kilobytes when compressed
     producer.send(ProducerRecord::new("t", &value)).unwrap().wait().unwrap();
     producer.close().unwrap();
-    broker.alter_topic("t", fast().max_message_bytes(10_000)).unwrap();
+    broker.alter_topic("t", no_fsync().max_message_bytes(10_000)).unwrap();
     let partition = broker.partition(&tp(0)).unwrap();
     assert_eq!(partition.fetch(0, &Default::default()).unwrap().decode(true).unwrap().len(), 1);
     drop(partition);

@@ -5,24 +5,24 @@ use std::path::{Path, PathBuf};
 
 use thalweg::{Offset, RepairOptions, Severity, TopicConfig, Verification, repair, verify};
 
-use crate::support::{Store, fast, send_each, tp};
+use crate::support::{TestDir, no_fsync, send_each, tp};
 
 const COUNT: i64 = 30;
 
 fn small() -> TopicConfig {
-    fast().internal_segment_bytes(500)
+    no_fsync().internal_segment_bytes(500)
 }
 
 /// Creates a cleanly closed directory whose topic `t` has several segments.
-fn store(partitions: i32) -> Store {
-    let store = Store::new();
+fn store(partitions: i32) -> TestDir {
+    let store = TestDir::new();
     let broker = store.open_with_topic(partitions, small());
     send_each(&broker, (0..COUNT).map(|_| "v"));
     broker.close().unwrap();
     store
 }
 
-fn check(store: &Store) -> Verification {
+fn check(store: &TestDir) -> Verification {
     verify(store.dir.path()).unwrap()
 }
 
@@ -105,7 +105,7 @@ fn verify_finds_corruption_next_to_swap_file() {
 fn verify_reports_half_created_or_half_deleted_topic_as_note() {
     for state in ["creating", "deleting"] {
         let store = store(2);
-        store.set_state(state);
+        store.set_topic_state(state);
         let unique = "00112233445566778899aabbccddeeff";
         if state == "deleting" {
             fs::rename(store.dir.path().join("t-1"), store.dir.path().join(format!("t-1.{unique}-delete"))).unwrap();
@@ -162,9 +162,9 @@ fn delete_topic_fails_if_stray_log_would_be_adopted_again() {
     let store = store(1);
     copy_dir(store.dir.path().join("t-0"), store.dir.path().join("t-3"));
     let broker = store.open();
-    let refused = broker.delete_topic("t").unwrap_err();
-    assert!(matches!(refused.kind(), thalweg::ErrorKind::IllegalState { .. }), "{refused}");
-    assert!(refused.to_string().contains("t-3"), "{refused}");
+    let error = broker.delete_topic("t").unwrap_err();
+    assert!(matches!(error.kind(), thalweg::ErrorKind::IllegalState { .. }), "{error}");
+    assert!(error.to_string().contains("t-3"), "{error}");
     assert_eq!(broker.partition(&tp(0)).unwrap().log_end().unwrap(), COUNT, "the topic should be unchanged");
     fs::rename(store.dir.path().join("t-3"), store.dir.path().join("aside")).unwrap();
     fs::create_dir(store.dir.path().join("t-4")).unwrap();

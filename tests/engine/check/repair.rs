@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use thalweg::{Broker, ErrorKind, FetchOptions, Offset, RepairOptions, RepairReport, Severity, repair, verify};
 
-use crate::support::{Store, consumer, fast, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, send_each, tp};
 
 mod drop_batches;
 
@@ -17,23 +17,23 @@ fn value(offset: Offset) -> Vec<u8> {
 }
 
 /// Creates a cleanly closed directory whose topic `t` has several segments.
-fn store() -> Store {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(700).index_interval_bytes(100));
+fn store() -> TestDir {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(700).index_interval_bytes(100));
     send_each(&broker, (0..COUNT).map(value));
     broker.close().unwrap();
     store
 }
 
 /// Returns the sorted files of partition `t-0` whose paths contain `part`.
-fn files(store: &Store, part: &str) -> Vec<PathBuf> {
+fn files(store: &TestDir, part: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = entries.filter(|path| path.to_str().unwrap().contains(part)).collect();
     files.sort();
     files
 }
 
-fn logs(store: &Store) -> Vec<PathBuf> {
+fn logs(store: &TestDir) -> Vec<PathBuf> {
     files(store, ".log").into_iter().filter(|path| path.extension().is_some_and(|ending| ending == "log")).collect()
 }
 
@@ -48,7 +48,7 @@ fn flip(file: &Path, byte: usize) {
 }
 
 /// Returns the path and contents of every file in the directory and in `t-0`.
-fn snapshot(store: &Store) -> Vec<(PathBuf, Vec<u8>)> {
+fn snapshot(store: &TestDir) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files: Vec<_> = [store.dir.path().to_owned(), store.dir.path().join("t-0")]
         .iter()
         .flat_map(|dir| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()))
@@ -60,7 +60,7 @@ fn snapshot(store: &Store) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// Runs a repair, after a dry run that must report the same steps and change nothing.
-fn run(store: &Store, options: &RepairOptions) -> RepairReport {
+fn run(store: &TestDir, options: &RepairOptions) -> RepairReport {
     let before = snapshot(store);
     let dry = repair(store.dir.path(), &options.clone().dry_run(true)).unwrap();
     assert_eq!(snapshot(store), before, "a dry run changes nothing");
@@ -71,7 +71,7 @@ fn run(store: &Store, options: &RepairOptions) -> RepairReport {
 }
 
 /// Opens the directory, reads all records and appends one. Returns the log's start and end offsets before the append.
-fn check_open(store: &Store) -> (Offset, Offset) {
+fn check_open(store: &TestDir) -> (Offset, Offset) {
     assert!(verify(store.dir.path()).unwrap().count(Severity::Error) == 0, "{}", verify(store.dir.path()).unwrap());
     let broker = store.open();
     assert!(broker.recovery().failed.is_empty(), "{}", broker.recovery());
@@ -91,7 +91,7 @@ fn check_open(store: &Store) -> (Offset, Offset) {
     (start, end)
 }
 
-fn is_refused(store: &Store) -> bool {
+fn fails_recovery(store: &TestDir) -> bool {
     !store.open().recovery().is_whole()
 }
 
@@ -176,7 +176,7 @@ fn repair_of_missing_segment_truncates_log_or_moves_its_start() {
     let first = logs(&store)[0].clone();
     let second = base(&logs(&store)[1]);
     fs::remove_file(first).unwrap();
-    assert!(is_refused(&store));
+    assert!(fails_recovery(&store));
     let report = run(&store, &RepairOptions::new().cut_damage(true));
     assert_eq!((report.steps.len(), report.left.len()), (0, 1), "{report}");
     let report = run(&store, &RepairOptions::new().accept_loss(true));
@@ -190,7 +190,7 @@ fn accept_loss_accepts_log_shorter_than_recovery_point() {
     let last = logs(&store).pop().unwrap();
     let content = fs::read(&last).unwrap();
     fs::write(&last, &content[..98]).unwrap();
-    assert!(is_refused(&store));
+    assert!(fails_recovery(&store));
     let report = run(&store, &RepairOptions::new());
     assert_eq!(report.left.len(), 1, "{report}"); // a step may also remove the indexes, which point past the end
     let report = run(&store, &RepairOptions::new().accept_loss(true));
@@ -215,7 +215,7 @@ fn accept_loss_restarts_missing_log_at_its_start_offset() {
             let content = fs::read(first).unwrap();
             fs::write(first, &content[..98 * 3]).unwrap(); // offsets 7 to 9
         }
-        assert!(is_refused(&store));
+        assert!(fails_recovery(&store));
         assert_eq!(run(&store, &RepairOptions::new().cut_damage(keep == 0)).left.len(), 1);
         let report = run(&store, &RepairOptions::new().accept_loss(true));
         assert_eq!((report.steps.len(), report.left.len()), (1, 0), "{report}");
@@ -255,8 +255,8 @@ fn repair_removes_corrupt_index_files() {
 
 #[test]
 fn rebuild_topics_rewrites_corrupt_topic_file() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync());
     send_each(&broker, (0..5).map(value));
     let id = broker.topic("t").unwrap().id();
     broker.close().unwrap();
@@ -264,7 +264,7 @@ fn rebuild_topics_rewrites_corrupt_topic_file() {
     flip(&file, 40);
     fs::remove_file(store.file("thalweg-topic.copy")).unwrap();
     let damaged = fs::read(&file).unwrap();
-    assert!(is_refused(&store));
+    assert!(fails_recovery(&store));
     assert_eq!(run(&store, &RepairOptions::new()).left.len(), 1);
     let report = run(&store, &RepairOptions::new().rebuild_topics(true));
     assert_eq!((report.steps.len(), report.left.len()), (1, 0), "{report}");
@@ -295,8 +295,8 @@ fn truncate_to_works_at_any_offset() {
 #[test]
 fn truncate_to_rounds_down_to_batch_and_restarts_below_log_start() {
     use thalweg::{ProducerConfig, ProducerRecord};
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(700));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(700));
     let linger = std::time::Duration::from_secs(1000);
     let producer = broker.producer(ProducerConfig::new().linger(linger)).unwrap();
     let values: Vec<_> = (0..30).map(value).collect();
@@ -327,13 +327,13 @@ fn truncate_to_rounds_down_to_batch_and_restarts_below_log_start() {
 fn repair_rejects_open_directory_unknown_partition_and_negative_offset() {
     let store = store();
     let broker = store.open();
-    let refused = repair(store.dir.path(), &RepairOptions::new()).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::DirectoryLocked { .. }), "{refused}");
+    let error = repair(store.dir.path(), &RepairOptions::new()).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::DirectoryLocked { .. }), "{error}");
     broker.close().unwrap();
-    let refused = repair(store.dir.path(), &RepairOptions::new().truncate_to(tp(1), 0)).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{refused}");
-    let refused = repair(store.dir.path(), &RepairOptions::new().truncate_to(tp(0), -1)).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::IllegalArgument { .. }), "{refused}");
+    let error = repair(store.dir.path(), &RepairOptions::new().truncate_to(tp(1), 0)).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{error}");
+    let error = repair(store.dir.path(), &RepairOptions::new().truncate_to(tp(0), -1)).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
 }
 
 #[test]
@@ -353,8 +353,8 @@ fn truncate_to_succeeds_only_at_or_before_corruption() {
 
 #[test]
 fn unrepairable_segment_does_not_block_repair_of_other_partitions() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     send_each(&broker, (0..5).map(value));
     broker.close().unwrap();
     let long = logs(&store)[0].clone();

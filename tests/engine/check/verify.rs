@@ -10,7 +10,7 @@ use thalweg::{
     verify,
 };
 
-use crate::support::{Store, fast, open, producer, send_each};
+use crate::support::{TestDir, no_fsync, open, producer, send_each};
 
 const LOG: &str = "00000000000000000000.log";
 
@@ -18,9 +18,9 @@ const LOG: &str = "00000000000000000000.log";
 const BATCH: usize = 98;
 
 /// Creates a cleanly closed directory whose topic `t` has `count` records in several indexed segments.
-fn store(count: u8) -> Store {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(700).index_interval_bytes(100));
+fn store(count: u8) -> TestDir {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(700).index_interval_bytes(100));
     let producer = producer(&broker);
     for at in 0..count {
         let value = [at; 30];
@@ -32,14 +32,14 @@ fn store(count: u8) -> Store {
 }
 
 /// Returns the sorted files of partition `t-0` whose names end with `ending`.
-fn files(store: &Store, ending: &str) -> Vec<PathBuf> {
+fn files(store: &TestDir, ending: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = entries.filter(|path| path.to_str().unwrap().ends_with(ending)).collect();
     files.sort();
     files
 }
 
-fn check(store: &Store) -> Verification {
+fn check(store: &TestDir) -> Verification {
     verify(store.dir.path()).unwrap()
 }
 
@@ -68,13 +68,13 @@ fn intact_directory_has_no_findings() {
 fn verify_rejects_open_and_foreign_directories() {
     let store = store(1);
     let broker = store.open();
-    let refused = verify(store.dir.path()).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::DirectoryLocked { .. }), "{refused}");
+    let error = verify(store.dir.path()).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::DirectoryLocked { .. }), "{error}");
     broker.close().unwrap();
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("letter.txt"), "dear").unwrap();
-    let refused = verify(dir.path()).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::NotADataDirectory { .. }), "{refused}");
+    let error = verify(dir.path()).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::NotADataDirectory { .. }), "{error}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "verify must not leave a lock file");
     assert!(matches!(verify(dir.path().join("none")).unwrap_err().kind(), ErrorKind::Io { .. }));
 }
@@ -240,8 +240,8 @@ fn verify_reports_any_missing_segment() {
 
 #[test]
 fn torn_tail_past_recovery_point_is_warning_that_predicts_truncation() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
     send_each(&broker, ["a", "b", "c"]);
     broker.close().unwrap();
@@ -271,8 +271,8 @@ fn dumped(path: &Path, options: &DumpOptions) -> String {
 }
 
 /// Creates a partition with three single-record batches whose bytes are deterministic.
-fn tiny() -> Store {
-    let store = Store::new();
+fn tiny() -> TestDir {
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new().index_interval_bytes(50));
     let producer = broker.producer(ProducerConfig::new().enable_idempotence(false)).unwrap();
     let record = |value: &'static str| ProducerRecord::new("t", value).partition(0).timestamp(1000);
@@ -316,8 +316,8 @@ fn dump_supports_every_file_type() {
     }
     assert!(dumped(&store.dir.path().join("t.topic"), &DumpOptions::new()).contains("\npartitions=1\n"));
     fs::write(store.dir.path().join("letter.txt"), "dear").unwrap();
-    let refused = dump(store.dir.path().join("letter.txt"), &DumpOptions::new(), &mut Vec::new()).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::IllegalArgument { .. }), "{refused}");
+    let error = dump(store.dir.path().join("letter.txt"), &DumpOptions::new(), &mut Vec::new()).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
 }
 
 #[test]
@@ -440,8 +440,9 @@ fn verify_live_checks_only_sealed_segments() {
 
 #[test]
 fn verify_live_reports_nothing_during_concurrent_compaction() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(3000).cleanup_policy(CleanupPolicy::Compact));
+    let store = TestDir::new();
+    let broker =
+        store.open_with_topic(1, no_fsync().internal_segment_bytes(3000).cleanup_policy(CleanupPolicy::Compact));
     let (producer, is_over) = (producer(&broker), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -15,13 +15,13 @@ use thalweg::{
 };
 use tokio::runtime::Builder;
 
-use crate::support::{HOUR, Store, Wakes, block_on, consumer, fast, ready, send_each, tp};
+use crate::support::{HOUR, TestDir, WakeCounter, block_on, consumer, no_fsync, ready, send_each, tp};
 
 /// Runs `test` under a plain `block_on` and under both tokio runtimes, each time with a new broker.
-fn everywhere<F: Future<Output = ()> + Send + 'static>(partitions: i32, test: fn(Broker) -> F) {
+fn on_every_executor<F: Future<Output = ()> + Send + 'static>(partitions: i32, test: fn(Broker) -> F) {
     let with_store = |run: &dyn Fn(F)| {
-        let store = Store::new();
-        run(test(store.open_with_topic(partitions, fast())));
+        let store = TestDir::new();
+        run(test(store.open_with_topic(partitions, no_fsync())));
     };
     with_store(&|test| block_on(test));
     with_store(&|test| Builder::new_current_thread().enable_time().build().unwrap().block_on(test));
@@ -40,7 +40,7 @@ fn values(records: &ConsumerRecords) -> Vec<Vec<u8>> {
 
 #[test]
 fn async_poll_commit_and_close_work_on_every_executor() {
-    everywhere(1, |broker| async move {
+    on_every_executor(1, |broker| async move {
         let mut member = consumer(&broker, "g");
         member.subscribe(&["t"]).unwrap();
         assert!(member.poll_async(Duration::ZERO).await.unwrap().is_empty());
@@ -57,7 +57,7 @@ fn async_poll_commit_and_close_work_on_every_executor() {
 
 #[test]
 fn poll_async_returns_empty_after_timeout() {
-    everywhere(1, |broker| async move {
+    on_every_executor(1, |broker| async move {
         let mut member = consumer(&broker, "g");
         member.subscribe(&["t"]).unwrap();
         assert!(member.poll_async(Duration::from_millis(20)).await.unwrap().is_empty());
@@ -66,7 +66,7 @@ fn poll_async_returns_empty_after_timeout() {
 
 #[test]
 fn close_async_commits_returned_records() {
-    everywhere(1, |broker| async move {
+    on_every_executor(1, |broker| async move {
         send_each(&broker, ["a", "b", "c"]);
         let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
         let mut member = broker.consumer(config.max_poll_records(2)).unwrap();
@@ -79,50 +79,50 @@ fn close_async_commits_returned_records() {
 
 #[test]
 fn close_async_runs_commit_callbacks_before_revoking_partitions() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a"]);
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
     assert_eq!(block_on(member.next()).unwrap().unwrap().len(), 1);
-    let (assigned, told) = channel();
+    let (assigned, assignments) = channel();
     member.commit_async().on_complete(move |member, _, _| assigned.send(member.assignment()).unwrap());
     block_on(member.close_async()).unwrap();
-    assert_eq!(told.recv(), Ok(vec![tp(0)]));
+    assert_eq!(assignments.recv(), Ok(vec![tp(0)]));
 }
 
 /// The members run on one thread, so neither may block while it waits for the other.
 #[test]
 fn members_on_one_thread_rebalance_without_blocking() {
-    everywhere(2, |broker| async move {
+    on_every_executor(2, |broker| async move {
         let (mut one, mut other) = (consumer(&broker, "g"), consumer(&broker, "g"));
         one.subscribe(&["t"]).unwrap();
         other.subscribe(&["t"]).unwrap();
-        let settle = |member: Consumer| async move {
+        let poll_until_assigned = |member: Consumer| async move {
             let mut member = member;
             while member.assignment().len() != 1 {
                 assert!(member.poll_async(Duration::from_millis(5)).await.unwrap().is_empty());
             }
             member
         };
-        let (one, mut other) = futures_util::future::join(settle(one), settle(other)).await;
-        let go_on = async {
+        let (one, mut other) = futures_util::future::join(poll_until_assigned(one), poll_until_assigned(other)).await;
+        let keep_polling = async {
             while other.assignment().len() != 2 {
                 assert!(other.poll_async(Duration::from_millis(5)).await.unwrap().is_empty());
             }
         };
-        let (closed, ()) = futures_util::future::join(one.close_async(), go_on).await;
+        let (closed, ()) = futures_util::future::join(one.close_async(), keep_polling).await;
         closed.unwrap();
     });
 }
 
 #[test]
 fn cancelled_async_poll_loses_no_records() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
-    let wakes = Wakes::new();
+    let wakes = WakeCounter::new();
     for _ in 0..3 {
         assert!(wakes.poll(&mut member.next()).is_pending());
         assert!(wakes.poll(&mut pin!(member.poll_async(HOUR))).is_pending());
@@ -138,13 +138,13 @@ fn cancelled_async_poll_loses_no_records() {
 /// consumer.
 #[test]
 fn pending_stream_sees_seek_pause_and_subscription_changes() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    broker.create_topic("u", 1, fast()).unwrap();
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    broker.create_topic("u", 1, no_fsync()).unwrap();
     send_each(&broker, ["a"]);
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
-    let wakes = Wakes::new();
+    let wakes = WakeCounter::new();
     let next = |member: &mut Consumer| ready(wakes.poll(&mut member.next())).unwrap();
     let wait = |member: &mut Consumer| assert!(wakes.poll(&mut member.next()).is_pending());
     // This call blocks, because the first group has to create the offsets topic.
@@ -178,11 +178,11 @@ fn pending_stream_sees_seek_pause_and_subscription_changes() {
 /// A retained waker would keep the memory of a finished task alive.
 #[test]
 fn dropped_consumer_releases_task_waker() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
-    let (wakes, _waker) = (Wakes::new(), member.waker());
+    let (wakes, _waker) = (WakeCounter::new(), member.waker());
     assert!(wakes.poll(&mut pin!(member.poll_async(HOUR))).is_pending());
     drop(member);
     assert_eq!(Arc::strong_count(&wakes), 1);
@@ -190,13 +190,13 @@ fn dropped_consumer_releases_task_waker() {
 
 #[test]
 fn stream_yields_wakeup_error_and_ends_on_broker_close() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut member = consumer(&broker, "g");
-    let unready = ready(Wakes::new().poll(&mut member.next())).unwrap().unwrap_err();
+    let unready = ready(WakeCounter::new().poll(&mut member.next())).unwrap().unwrap_err();
     assert!(matches!(unready.kind(), ErrorKind::IllegalState { .. }), "{unready}");
     member.subscribe(&["t"]).unwrap();
-    let wakes = Wakes::new();
+    let wakes = WakeCounter::new();
     assert!(wakes.poll(&mut member.next()).is_pending());
     member.waker().wake();
     assert_eq!(wakes.count(), 1);
@@ -211,8 +211,8 @@ fn stream_yields_wakeup_error_and_ends_on_broker_close() {
 
 #[test]
 fn typed_consumer_is_a_stream() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a"]);
     let raw = consumer(&broker, "g");
     let mut member = typed::Consumer::<[u8], str>::new(raw, BytesDeserializer, StringDeserializer);
@@ -232,7 +232,7 @@ fn mock_consumer_supports_async_api() {
     let (mut consumer, mock) = MockConsumer::new(config).unwrap();
     consumer.subscribe(&["t"]).unwrap();
     assert!(block_on(consumer.poll_async(HOUR)).unwrap().is_empty());
-    let wakes = Wakes::new();
+    let wakes = WakeCounter::new();
     assert!(wakes.poll(&mut consumer.next()).is_pending());
     mock.add_record(ProducerRecord::new("t", "a")).unwrap();
     assert_ne!(wakes.count(), 0);
@@ -247,8 +247,8 @@ fn mock_consumer_supports_async_api() {
 fn consumer_futures_are_send() {
     fn is_send(_: &impl Send) {}
     fn is_stream(_: &impl Stream) {}
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut member = consumer(&broker, "g");
     is_stream(&member);
     is_send(&member.poll_async(HOUR));

@@ -14,12 +14,12 @@ use thalweg::{
     PartitionAssignor, ProducerRecord, RangeAssignor, Rebalance, RebalanceListener, TopicPartition, typed,
 };
 
-use crate::groups::rebalance::{config, settle};
-use crate::support::{HOUR, Simulated, eventually, fast, poll_values, producer, tp};
+use crate::groups::rebalance::{config, poll_until_stable};
+use crate::support::{HOUR, SimulatedBroker, eventually, no_fsync, poll_values, producer, tp};
 
 /// A point at which a consumer calls application code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum CallbackSite {
     Revoked,
     Assigned,
     Lost,
@@ -31,99 +31,104 @@ enum Place {
     Deserializer,
 }
 
-const PLACES: [Place; 9] = [
-    Place::Revoked,
-    Place::Assigned,
-    Place::Lost,
-    Place::UserData,
-    Place::Assignor,
-    Place::OnConsume,
-    Place::OnCommit,
-    Place::Committed,
-    Place::Deserializer,
+const CALLBACK_SITES: [CallbackSite; 9] = [
+    CallbackSite::Revoked,
+    CallbackSite::Assigned,
+    CallbackSite::Lost,
+    CallbackSite::UserData,
+    CallbackSite::Assignor,
+    CallbackSite::OnConsume,
+    CallbackSite::OnCommit,
+    CallbackSite::Committed,
+    CallbackSite::Deserializer,
 ];
 
 /// A fault that fires once, in one callback.
 #[derive(Debug)]
-struct Trap {
-    place: Place,
-    is_set: AtomicBool,
-    has_sprung: AtomicBool,
+struct CallbackFault {
+    site: CallbackSite,
+    is_armed: AtomicBool,
+    has_fired: AtomicBool,
     /// If present, the callback blocks on this mutex. Otherwise it panics.
-    door: Option<Mutex<()>>,
+    gate: Option<Mutex<()>>,
 }
 
 /// Implements every callback trait, and fires the fault in the selected callback.
 #[derive(Clone, Debug)]
-struct Functions(Arc<Trap>);
+struct FaultyCallbacks(Arc<CallbackFault>);
 
-impl Functions {
-    fn new(place: Place, door: Option<Mutex<()>>) -> Self {
-        Functions(Arc::new(Trap { place, is_set: AtomicBool::new(false), has_sprung: AtomicBool::new(false), door }))
+impl FaultyCallbacks {
+    fn new(site: CallbackSite, gate: Option<Mutex<()>>) -> Self {
+        FaultyCallbacks(Arc::new(CallbackFault {
+            site,
+            is_armed: AtomicBool::new(false),
+            has_fired: AtomicBool::new(false),
+            gate,
+        }))
     }
 
-    fn run(&self, place: Place) {
-        let trap = &self.0;
-        if trap.place == place && trap.is_set.swap(false, Ordering::SeqCst) {
-            trap.has_sprung.store(true, Ordering::SeqCst);
-            match &trap.door {
-                Some(door) => drop(door.lock()),
+    fn run(&self, site: CallbackSite) {
+        let fault = &self.0;
+        if fault.site == site && fault.is_armed.swap(false, Ordering::SeqCst) {
+            fault.has_fired.store(true, Ordering::SeqCst);
+            match &fault.gate {
+                Some(gate) => drop(gate.lock()),
                 None => panic!("intentional panic in a test callback"),
             }
         }
     }
 }
 
-impl RebalanceListener for Functions {
+impl RebalanceListener for FaultyCallbacks {
     fn on_partitions_revoked(&mut self, _: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
-        self.run(Place::Revoked);
+        self.run(CallbackSite::Revoked);
         Ok(())
     }
 
     fn on_partitions_assigned(&mut self, _: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
-        self.run(Place::Assigned);
+        self.run(CallbackSite::Assigned);
         Ok(())
     }
 
     fn on_partitions_lost(&mut self, _: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
-        self.run(Place::Lost);
+        self.run(CallbackSite::Lost);
         Ok(())
     }
 }
 
-impl PartitionAssignor for Functions {
+impl PartitionAssignor for FaultyCallbacks {
     fn name(&self) -> &str {
         "functions"
     }
 
     fn user_data(&self, _: &[TopicPartition], _: Option<i32>) -> Option<Vec<u8>> {
-        self.run(Place::UserData);
+        self.run(CallbackSite::UserData);
         None
     }
 
     fn assign(&self, counts: &BTreeMap<Arc<str>, i32>, members: &[MemberSubscription]) -> Vec<Vec<TopicPartition>> {
-        self.run(Place::Assignor);
+        self.run(CallbackSite::Assignor);
         RangeAssignor.assign(counts, members)
     }
 }
 
-impl ConsumerInterceptor for Functions {
+impl ConsumerInterceptor for FaultyCallbacks {
     fn on_consume(&self, records: Vec<ConsumedRecord>) -> Vec<ConsumedRecord> {
-        self.run(Place::OnConsume);
+        self.run(CallbackSite::OnConsume);
         records
     }
 
     fn on_commit(&self, _: &[(TopicPartition, OffsetAndMetadata)]) {
-        self.run(Place::OnCommit);
+        self.run(CallbackSite::OnCommit);
     }
 }
 
 /// Creates a subscribed consumer that uses `functions` as its listener, interceptor and deserializer.
-fn consumer(broker: &Broker, config: ConsumerConfig, functions: &Functions) -> typed::Consumer<[u8], usize> {
+fn consumer(broker: &Broker, config: ConsumerConfig, functions: &FaultyCallbacks) -> typed::Consumer<[u8], usize> {
     let raw = broker.consumer(config.interceptor(functions.clone())).unwrap();
     let deserializer = functions.clone();
     let size = move |_: &str, _: Headers<'_>, bytes: &[u8]| {
-        deserializer.run(Place::Deserializer);
+        deserializer.run(CallbackSite::Deserializer);
         Ok(bytes.len())
     };
     let mut consumer = typed::Consumer::new(raw, BytesDeserializer, size);
@@ -132,19 +137,19 @@ fn consumer(broker: &Broker, config: ConsumerConfig, functions: &Functions) -> t
 }
 
 /// Polls and commits until the fault has fired, and returns the errors of the polls.
-fn work(consumer: &mut typed::Consumer<[u8], usize>, functions: &Functions) -> Vec<ErrorKind> {
+fn poll_until_fault(consumer: &mut typed::Consumer<[u8], usize>, functions: &FaultyCallbacks) -> Vec<ErrorKind> {
     let mut errors = Vec::new();
-    while !functions.0.has_sprung.load(Ordering::SeqCst) {
+    while !functions.0.has_fired.load(Ordering::SeqCst) {
         errors.extend(consumer.poll(Duration::ZERO).err().map(|error| error.kind().clone()));
         let callback = functions.clone();
-        consumer.commit_async().on_complete(move |_, _, _| callback.run(Place::Committed));
+        consumer.commit_async().on_complete(move |_, _, _| callback.run(CallbackSite::Committed));
         thread::yield_now();
     }
     errors
 }
 
 /// Polls both members until each has one partition.
-fn share(mut members: [&mut Consumer; 2]) {
+fn poll_until_balanced(mut members: [&mut Consumer; 2]) {
     eventually("one partition per member", || {
         for member in members.iter_mut() {
             _ = member.poll(Duration::ZERO);
@@ -154,34 +159,34 @@ fn share(mut members: [&mut Consumer; 2]) {
 }
 
 /// A consumer whose fault is armed, and two healthy consumers.
-struct World {
-    simulated: Simulated,
-    functions: Functions,
-    troubled: typed::Consumer<[u8], usize>,
+struct FaultScenario {
+    simulated: SimulatedBroker,
+    functions: FaultyCallbacks,
+    faulty: typed::Consumer<[u8], usize>,
     /// A member of the same group.
-    neighbour: Consumer,
+    same_group: Consumer,
     /// A member of another group.
-    stranger: Consumer,
+    other_group: Consumer,
 }
 
 /// Runs `test` for both group protocols, with every callback that the protocol uses.
-fn each_place(test: impl Fn(GroupProtocol, Place)) {
-    for place in PLACES {
-        test(GroupProtocol::Classic, place);
-        if ![Place::UserData, Place::Assignor].contains(&place) {
-            test(GroupProtocol::Consumer, place);
+fn for_each_callback_site(test: impl Fn(GroupProtocol, CallbackSite)) {
+    for site in CALLBACK_SITES {
+        test(GroupProtocol::Classic, site);
+        if ![CallbackSite::UserData, CallbackSite::Assignor].contains(&site) {
+            test(GroupProtocol::Consumer, site);
         }
     }
 }
 
-impl World {
-    fn new(protocol: GroupProtocol, place: Place, door: Option<Mutex<()>>) -> Self {
+impl FaultScenario {
+    fn new(protocol: GroupProtocol, site: CallbackSite, gate: Option<Mutex<()>>) -> Self {
         let config = BrokerConfig::new().offsets_topic_num_partitions(1).offsets_topic_durability(Durability::Os);
-        let simulated = Simulated::new(config);
+        let simulated = SimulatedBroker::new(config);
         let broker = &simulated.broker;
-        broker.create_topic("t", 2, fast()).unwrap();
-        let functions = Functions::new(place, door);
-        let of = |name: &str, functions: &Functions| {
+        broker.create_topic("t", 2, no_fsync()).unwrap();
+        let functions = FaultyCallbacks::new(site, gate);
+        let of = |name: &str, functions: &FaultyCallbacks| {
             let config = self::config().client_id(name).group_protocol(protocol).max_poll_interval(HOUR);
             match protocol {
                 GroupProtocol::Classic => {
@@ -190,21 +195,21 @@ impl World {
                 _ => config,
             }
         };
-        let mut troubled = consumer(broker, of("a", &functions).max_poll_interval(MAX_POLL_INTERVAL), &functions);
-        settle(&mut [&mut troubled]);
-        let mut neighbour = broker.consumer(of("b", &Functions::new(place, None))).unwrap();
-        let mut stranger = broker.consumer(of("c", &Functions::new(place, None)).group_id("h")).unwrap();
-        for other in [&mut neighbour, &mut stranger] {
+        let mut faulty = consumer(broker, of("a", &functions).max_poll_interval(MAX_POLL_INTERVAL), &functions);
+        poll_until_stable(&mut [&mut faulty]);
+        let mut same_group = broker.consumer(of("b", &FaultyCallbacks::new(site, None))).unwrap();
+        let mut other_group = broker.consumer(of("c", &FaultyCallbacks::new(site, None)).group_id("h")).unwrap();
+        for other in [&mut same_group, &mut other_group] {
             other.subscribe(&["t"]).unwrap();
         }
-        settle(&mut [&mut stranger]);
+        poll_until_stable(&mut [&mut other_group]);
         producer(broker).send(ProducerRecord::new("t", "v").partition(0)).unwrap().wait().unwrap();
-        if place == Place::Lost {
+        if site == CallbackSite::Lost {
             broker.remove_group_members("g", None).unwrap();
         }
-        neighbour.poll(Duration::ZERO).unwrap(); // joins the group, which starts a rebalance
-        functions.0.is_set.store(true, Ordering::SeqCst);
-        World { simulated, functions, troubled, neighbour, stranger }
+        same_group.poll(Duration::ZERO).unwrap(); // joins the group, which starts a rebalance
+        functions.0.is_armed.store(true, Ordering::SeqCst);
+        FaultScenario { simulated, functions, faulty, same_group, other_group }
     }
 }
 
@@ -213,20 +218,20 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 #[test]
 fn panicking_callback_affects_no_other_consumer_and_is_recoverable() {
-    each_place(|protocol, place| {
-        let World { functions, mut troubled, mut neighbour, mut stranger, simulated: _simulated } =
-            World::new(protocol, place, None);
-        let errors = work(&mut troubled, &functions);
-        let callback = match place {
-            Place::Revoked => Some("on_partitions_revoked"),
-            Place::Assigned => Some("on_partitions_assigned"),
-            Place::Lost => Some("on_partitions_lost"),
-            Place::UserData => Some("PartitionAssignor::user_data"),
-            Place::Assignor => Some("PartitionAssignor::assign"),
+    for_each_callback_site(|protocol, site| {
+        let FaultScenario { functions, mut faulty, mut same_group, mut other_group, simulated: _simulated } =
+            FaultScenario::new(protocol, site, None);
+        let errors = poll_until_fault(&mut faulty, &functions);
+        let callback = match site {
+            CallbackSite::Revoked => Some("on_partitions_revoked"),
+            CallbackSite::Assigned => Some("on_partitions_assigned"),
+            CallbackSite::Lost => Some("on_partitions_lost"),
+            CallbackSite::UserData => Some("PartitionAssignor::user_data"),
+            CallbackSite::Assignor => Some("PartitionAssignor::assign"),
             _ => None,
         };
-        match (&errors[..], place) {
-            ([ErrorKind::RecordDeserialization { .. }], Place::Deserializer) => {}
+        match (&errors[..], site) {
+            ([ErrorKind::RecordDeserialization { .. }], CallbackSite::Deserializer) => {}
             (errors, _) => {
                 assert!(
                     errors.iter().eq(&callback.map(|callback| ErrorKind::CallbackFailed { callback })),
@@ -234,42 +239,42 @@ fn panicking_callback_affects_no_other_consumer_and_is_recoverable() {
                 );
             }
         }
-        assert_eq!(poll_values(&mut stranger, 1).len(), 1);
-        share([&mut troubled, &mut neighbour]);
+        assert_eq!(poll_values(&mut other_group, 1).len(), 1);
+        poll_until_balanced([&mut faulty, &mut same_group]);
     });
 }
 
 #[test]
 fn blocked_callback_evicts_only_its_consumer() {
-    each_place(|protocol, place| {
-        let World { functions, mut troubled, mut neighbour, mut stranger, simulated } =
-            World::new(protocol, place, Some(Mutex::new(())));
+    for_each_callback_site(|protocol, site| {
+        let FaultScenario { functions, mut faulty, mut same_group, mut other_group, simulated } =
+            FaultScenario::new(protocol, site, Some(Mutex::new(())));
         thread::scope(|scope| {
-            let held = functions.0.door.as_ref().unwrap().lock().unwrap();
-            let working = scope.spawn(|| work(&mut troubled, &functions));
-            eventually("the call of the faulty callback", || functions.0.has_sprung.load(Ordering::SeqCst));
-            assert_eq!(poll_values(&mut stranger, 1).len(), 1, "{protocol:?}, {place:?}");
+            let held = functions.0.gate.as_ref().unwrap().lock().unwrap();
+            let working = scope.spawn(|| poll_until_fault(&mut faulty, &functions));
+            eventually("the call of the faulty callback", || functions.0.has_fired.load(Ordering::SeqCst));
+            assert_eq!(poll_values(&mut other_group, 1).len(), 1, "{protocol:?}, {site:?}");
             for _ in 0..10 {
-                _ = neighbour.poll(Duration::ZERO).unwrap();
+                _ = same_group.poll(Duration::ZERO).unwrap();
             }
-            assert!(neighbour.assignment().len() < 2 || place == Place::Lost, "{protocol:?}, {place:?}");
-            simulated.pass(MAX_POLL_INTERVAL);
+            assert!(same_group.assignment().len() < 2 || site == CallbackSite::Lost, "{protocol:?}, {site:?}");
+            simulated.advance(MAX_POLL_INTERVAL);
             eventually("the assignment of all partitions", || {
-                neighbour.poll(Duration::ZERO).unwrap();
-                neighbour.assignment() == [tp(0), tp(1)]
+                same_group.poll(Duration::ZERO).unwrap();
+                same_group.assignment() == [tp(0), tp(1)]
             });
             drop(held);
             working.join().unwrap();
         });
-        share([&mut troubled, &mut neighbour]);
+        poll_until_balanced([&mut faulty, &mut same_group]);
     });
 }
 
 /// An assignor that returns a fixed result.
 #[derive(Debug)]
-struct Senseless(Vec<Vec<TopicPartition>>);
+struct FixedAssignor(Vec<Vec<TopicPartition>>);
 
-impl PartitionAssignor for Senseless {
+impl PartitionAssignor for FixedAssignor {
     fn name(&self) -> &str {
         "senseless"
     }
@@ -281,13 +286,13 @@ impl PartitionAssignor for Senseless {
 
 #[test]
 fn invalid_custom_assignment_fails_poll() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     for (assigned, reason) in [
         (vec![], "0 assignments for 1 members"),
         (vec![vec![tp(0)], vec![]], "2 assignments for 1 members"),
         (vec![vec![TopicPartition::new("other", 0)]], "does not subscribe to the topic"),
     ] {
-        let strategy = AssignmentStrategy::custom(Senseless(assigned));
+        let strategy = AssignmentStrategy::custom(FixedAssignor(assigned));
         let mut consumer = broker.consumer(config().partition_assignment_strategy([strategy])).unwrap();
         consumer.subscribe(&["t"]).unwrap();
         for _ in 0..2 {

@@ -9,23 +9,23 @@ use thalweg::{
     OffsetAndMetadata, ProducerRecord, TopicPartition,
 };
 
-use crate::groups::rebalance::{Told, config};
-use crate::support::{HOUR, Store, fast, producer, tp};
+use crate::groups::rebalance::{ListenerLog, config};
+use crate::support::{HOUR, TestDir, no_fsync, producer, tp};
 
 /// The environment of the consumer under test: topic `t` with two partitions.
-trait World {
+trait Backend {
     fn broker(&self) -> &Broker;
 
     fn add(&self, record: ProducerRecord<'_>) -> Offset;
 
     /// Deletes the records of `partition` below `offset`.
-    fn begin_at(&self, partition: TopicPartition, offset: Offset);
+    fn set_log_start(&self, partition: TopicPartition, offset: Offset);
 
     /// Removes the consumer from its group.
     fn evict(&self);
 }
 
-impl World for Broker {
+impl Backend for Broker {
     fn broker(&self) -> &Broker {
         self
     }
@@ -34,7 +34,7 @@ impl World for Broker {
         producer(self).send(record).unwrap().wait().unwrap().offset
     }
 
-    fn begin_at(&self, partition: TopicPartition, offset: Offset) {
+    fn set_log_start(&self, partition: TopicPartition, offset: Offset) {
         self.partition(&partition).unwrap().delete_records(offset).unwrap();
     }
 
@@ -43,7 +43,7 @@ impl World for Broker {
     }
 }
 
-impl World for MockConsumer {
+impl Backend for MockConsumer {
     fn broker(&self) -> &Broker {
         self.broker()
     }
@@ -52,7 +52,7 @@ impl World for MockConsumer {
         self.add_record(record).unwrap()
     }
 
-    fn begin_at(&self, partition: TopicPartition, offset: Offset) {
+    fn set_log_start(&self, partition: TopicPartition, offset: Offset) {
         self.update_beginning_offsets(&[(partition, offset)]).unwrap();
     }
 
@@ -61,19 +61,19 @@ impl World for MockConsumer {
     }
 }
 
-type Story = fn(&dyn World, Consumer);
+type Scenario = fn(&dyn Backend, Consumer);
 
-fn with_engine(config: ConsumerConfig, scenario: Story) {
-    let store = Store::new();
+fn with_engine(config: ConsumerConfig, scenario: Scenario) {
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().offsets_topic_num_partitions(1));
-    broker.create_topic("t", 2, fast()).unwrap();
+    broker.create_topic("t", 2, no_fsync()).unwrap();
     let consumer = broker.consumer(config).unwrap();
     scenario(&broker, consumer);
 }
 
-fn with_mock(config: ConsumerConfig, scenario: Story) {
+fn with_mock(config: ConsumerConfig, scenario: Scenario) {
     let (consumer, mock) = MockConsumer::new(config).unwrap();
-    mock.broker().create_topic("t", 2, fast()).unwrap();
+    mock.broker().create_topic("t", 2, no_fsync()).unwrap();
     scenario(&mock, consumer);
 }
 
@@ -94,7 +94,7 @@ macro_rules! scenarios {
 scenarios! {
     subscribe_and_assign_are_mutually_exclusive: config();
     sole_member_gets_all_partitions_including_new_ones: config();
-    sole_member_gets_all_partitions_with_consumer_protocol: config_of_coordinator();
+    sole_member_gets_all_partitions_with_consumer_protocol: consumer_protocol_config();
     manual_assignment_needs_no_group: ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest);
     records_carry_key_value_headers_and_timestamp: config();
     poll_respects_max_poll_records: config().max_poll_records(2);
@@ -108,11 +108,11 @@ scenarios! {
     lookups_do_not_move_position: config();
     listener_sees_assignments_and_revocations: config();
     evicted_member_cannot_commit_and_rejoins: config();
-    evicted_member_rejoins_with_consumer_protocol: config_of_coordinator();
+    evicted_member_rejoins_with_consumer_protocol: consumer_protocol_config();
     wakeup_interrupts_one_call: config();
 }
 
-fn config_of_coordinator() -> ConsumerConfig {
+fn consumer_protocol_config() -> ConsumerConfig {
     config().group_protocol(GroupProtocol::Consumer)
 }
 
@@ -125,13 +125,13 @@ fn poll(consumer: &mut Consumer) -> Vec<(i32, Offset, String)> {
 }
 
 #[track_caller]
-fn assert_nothing_comes(consumer: &mut Consumer) {
+fn assert_poll_is_empty(consumer: &mut Consumer) {
     assert!(consumer.poll(Duration::from_millis(1)).unwrap().is_empty());
 }
 
-fn add(world: &dyn World, partition: i32, values: &[&str]) {
+fn add(backend: &dyn Backend, partition: i32, values: &[&str]) {
     for value in values.iter() {
-        _ = world.add(ProducerRecord::new("t", value).partition(partition));
+        _ = backend.add(ProducerRecord::new("t", value).partition(partition));
     }
 }
 
@@ -140,7 +140,7 @@ fn committed(consumer: &Consumer) -> [Option<Offset>; 2] {
     [0, 1].map(|at| committed[at].1.as_ref().map(OffsetAndMetadata::offset))
 }
 
-fn subscribe_and_assign_are_mutually_exclusive(_: &dyn World, mut consumer: Consumer) {
+fn subscribe_and_assign_are_mutually_exclusive(_: &dyn Backend, mut consumer: Consumer) {
     let is_illegal = |outcome: thalweg::Result<()>| {
         assert!(matches!(outcome.unwrap_err().kind(), ErrorKind::IllegalState { .. }));
     };
@@ -152,39 +152,39 @@ fn subscribe_and_assign_are_mutually_exclusive(_: &dyn World, mut consumer: Cons
     consumer.assign(&[tp(0)]).unwrap();
     is_illegal(consumer.subscribe(&["t"]));
     assert_eq!(consumer.assignment(), [tp(0)]);
-    assert_nothing_comes(&mut consumer);
+    assert_poll_is_empty(&mut consumer);
 }
 
-fn sole_member_gets_all_partitions_including_new_ones(world: &dyn World, mut consumer: Consumer) {
+fn sole_member_gets_all_partitions_including_new_ones(backend: &dyn Backend, mut consumer: Consumer) {
     consumer.subscribe(&["t", "later"]).unwrap();
     assert_eq!(consumer.assignment(), []);
-    assert_nothing_comes(&mut consumer);
+    assert_poll_is_empty(&mut consumer);
     assert_eq!(consumer.assignment(), [tp(0), tp(1)]);
-    world.broker().create_partitions("t", 3).unwrap();
-    world.broker().create_topic("later", 1, fast()).unwrap();
-    add(world, 2, &["a"]);
+    backend.broker().create_partitions("t", 3).unwrap();
+    backend.broker().create_topic("later", 1, no_fsync()).unwrap();
+    add(backend, 2, &["a"]);
     assert_eq!(poll(&mut consumer), [(2, 0, "a".to_owned())]);
     assert_eq!(consumer.assignment(), [TopicPartition::new("later", 0), tp(0), tp(1), tp(2)]);
 }
 
-fn sole_member_gets_all_partitions_with_consumer_protocol(world: &dyn World, consumer: Consumer) {
-    sole_member_gets_all_partitions_including_new_ones(world, consumer);
+fn sole_member_gets_all_partitions_with_consumer_protocol(backend: &dyn Backend, consumer: Consumer) {
+    sole_member_gets_all_partitions_including_new_ones(backend, consumer);
 }
 
-fn manual_assignment_needs_no_group(world: &dyn World, mut consumer: Consumer) {
-    add(world, 0, &["a"]);
-    add(world, 1, &["b", "c"]);
+fn manual_assignment_needs_no_group(backend: &dyn Backend, mut consumer: Consumer) {
+    add(backend, 0, &["a"]);
+    add(backend, 1, &["b", "c"]);
     assert_eq!(consumer.subscribe(&["t"]).unwrap_err().kind(), &ErrorKind::InvalidGroupId);
     consumer.assign(&[tp(1)]).unwrap();
     assert_eq!(poll(&mut consumer).len() + consumer.poll(Duration::ZERO).unwrap().len(), 2);
     assert_eq!(consumer.commit_sync().unwrap_err().kind(), &ErrorKind::InvalidGroupId);
-    assert_nothing_comes(&mut consumer);
+    assert_poll_is_empty(&mut consumer);
 }
 
-fn records_carry_key_value_headers_and_timestamp(world: &dyn World, mut consumer: Consumer) {
+fn records_carry_key_value_headers_and_timestamp(backend: &dyn Backend, mut consumer: Consumer) {
     let record = ProducerRecord::new("t", "v").key("k").header("h", Some("1")).header("h", None::<&str>);
-    assert_eq!(world.add(record.partition(1).timestamp(1000)), 0);
-    assert_eq!(world.add(ProducerRecord::tombstone("t", "k").partition(1).timestamp(2000)), 1);
+    assert_eq!(backend.add(record.partition(1).timestamp(1000)), 0);
+    assert_eq!(backend.add(ProducerRecord::tombstone("t", "k").partition(1).timestamp(2000)), 1);
     consumer.subscribe(&["t"]).unwrap();
     let records = consumer.poll(HOUR).unwrap();
     let [record, tombstone] = &records.iter().collect::<Vec<_>>()[..] else { panic!("{records:?}") };
@@ -194,41 +194,41 @@ fn records_carry_key_value_headers_and_timestamp(world: &dyn World, mut consumer
     assert_eq!((tombstone.key(), tombstone.value(), tombstone.timestamp()), (Some(&b"k"[..]), None, 2000));
 }
 
-fn poll_respects_max_poll_records(world: &dyn World, mut consumer: Consumer) {
-    add(world, 0, &["a", "b", "c"]);
+fn poll_respects_max_poll_records(backend: &dyn Backend, mut consumer: Consumer) {
+    add(backend, 0, &["a", "b", "c"]);
     consumer.subscribe(&["t"]).unwrap();
     assert_eq!([poll(&mut consumer).len(), poll(&mut consumer).len()], [2, 1]);
 }
 
-fn seek_moves_position(world: &dyn World, mut consumer: Consumer) {
-    add(world, 0, &["a", "b", "c"]);
+fn seek_moves_position(backend: &dyn Backend, mut consumer: Consumer) {
+    add(backend, 0, &["a", "b", "c"]);
     consumer.assign(&[tp(0)]).unwrap();
     assert_eq!((poll(&mut consumer).len(), consumer.position(&tp(0)).unwrap()), (3, 3));
     consumer.seek(&tp(0), 2).unwrap();
     assert_eq!(poll(&mut consumer), [(0, 2, "c".to_owned())]);
-    world.begin_at(tp(0), 1);
+    backend.set_log_start(tp(0), 1);
     consumer.seek_to_beginning(&[tp(0)]).unwrap();
     assert_eq!(consumer.position(&tp(0)).unwrap(), 1);
     consumer.seek_to_end(&[tp(0)]).unwrap();
-    assert_nothing_comes(&mut consumer);
+    assert_poll_is_empty(&mut consumer);
     consumer.seek(&tp(0), 0).unwrap(); // out of range, so `auto.offset.reset` applies
     assert_eq!(poll(&mut consumer)[0], (0, 1, "b".to_owned()));
 }
 
-fn paused_partition_loses_no_records(world: &dyn World, mut consumer: Consumer) {
+fn paused_partition_loses_no_records(backend: &dyn Backend, mut consumer: Consumer) {
     consumer.subscribe(&["t"]).unwrap();
-    assert_nothing_comes(&mut consumer);
+    assert_poll_is_empty(&mut consumer);
     consumer.pause(&[tp(0)]).unwrap();
-    add(world, 0, &["a"]);
-    add(world, 1, &["b"]);
+    add(backend, 0, &["a"]);
+    add(backend, 1, &["b"]);
     assert_eq!(poll(&mut consumer), [(1, 0, "b".to_owned())]);
-    assert_nothing_comes(&mut consumer);
+    assert_poll_is_empty(&mut consumer);
     consumer.resume(&[tp(0)]).unwrap();
     assert_eq!(poll(&mut consumer), [(0, 0, "a".to_owned())]);
 }
 
-fn group_resumes_at_committed_offset(world: &dyn World, mut consumer: Consumer) {
-    add(world, 0, &["a", "b", "c"]);
+fn group_resumes_at_committed_offset(backend: &dyn Backend, mut consumer: Consumer) {
+    add(backend, 0, &["a", "b", "c"]);
     consumer.subscribe(&["t"]).unwrap();
     assert_eq!(poll(&mut consumer).len(), 3);
     assert_eq!(committed(&consumer), [None, None]);
@@ -242,55 +242,55 @@ fn group_resumes_at_committed_offset(world: &dyn World, mut consumer: Consumer) 
     assert_eq!(poll(&mut consumer), [(0, 1, "b".to_owned()), (0, 2, "c".to_owned())]);
 }
 
-fn auto_commit_happens_in_next_poll(world: &dyn World, mut consumer: Consumer) {
-    add(world, 0, &["a"]);
+fn auto_commit_happens_in_next_poll(backend: &dyn Backend, mut consumer: Consumer) {
+    add(backend, 0, &["a"]);
     consumer.subscribe(&["t"]).unwrap();
     assert_eq!(poll(&mut consumer).len(), 1);
     assert_ne!(committed(&consumer)[0], Some(1));
-    assert_nothing_comes(&mut consumer);
+    assert_poll_is_empty(&mut consumer);
     assert_eq!(committed(&consumer)[0], Some(1));
 }
 
-fn close_commits_and_leaves_group(world: &dyn World, mut consumer: Consumer) {
-    let told = Told::default();
-    add(world, 0, &["a"]);
-    consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
+fn close_commits_and_leaves_group(backend: &dyn Backend, mut consumer: Consumer) {
+    let events = ListenerLog::default();
+    add(backend, 0, &["a"]);
+    consumer.subscribe_with(&["t"], events.listener("it")).unwrap();
     assert_eq!(poll(&mut consumer).len(), 1);
-    assert_eq!(world.broker().group("g").unwrap().members.len(), 1);
+    assert_eq!(backend.broker().group("g").unwrap().members.len(), 1);
     consumer.close().unwrap();
-    let group = world.broker().group("g").unwrap();
+    let group = backend.broker().group("g").unwrap();
     assert!(group.members.is_empty());
     let offset = group.offsets.iter().find(|offset| offset.partition == tp(0)).unwrap();
     assert_eq!(offset.committed.as_ref().map(OffsetAndMetadata::offset), Some(1));
-    assert_eq!(told.take(), ["it assigned 01", "it revoked 01"]);
+    assert_eq!(events.take(), ["it assigned 01", "it revoked 01"]);
 }
 
-fn latest_reset_starts_at_log_end(world: &dyn World, mut consumer: Consumer) {
-    add(world, 0, &["a"]);
+fn latest_reset_starts_at_log_end(backend: &dyn Backend, mut consumer: Consumer) {
+    add(backend, 0, &["a"]);
     consumer.subscribe(&["t"]).unwrap();
-    assert_nothing_comes(&mut consumer);
-    add(world, 0, &["b"]);
+    assert_poll_is_empty(&mut consumer);
+    add(backend, 0, &["b"]);
     assert_eq!(poll(&mut consumer), [(0, 1, "b".to_owned())]);
 }
 
-fn poll_fails_without_valid_offset_or_reset_policy(world: &dyn World, mut consumer: Consumer) {
-    add(world, 0, &["a", "b"]);
+fn poll_fails_without_valid_offset_or_reset_policy(backend: &dyn Backend, mut consumer: Consumer) {
+    add(backend, 0, &["a", "b"]);
     consumer.assign(&[tp(0)]).unwrap();
     let partitions = vec![tp(0)];
     assert_eq!(consumer.poll(HOUR).unwrap_err().kind(), &ErrorKind::NoOffsetForPartition { partitions });
     consumer.seek(&tp(0), 0).unwrap();
     assert_eq!(poll(&mut consumer).len(), 2);
-    world.begin_at(tp(0), 1);
+    backend.set_log_start(tp(0), 1);
     consumer.seek(&tp(0), 0).unwrap();
     let error = consumer.poll(HOUR).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::OffsetOutOfRange { requested: 0, log_start: 1, .. }), "{error}");
 }
 
-fn lookups_do_not_move_position(world: &dyn World, mut consumer: Consumer) {
+fn lookups_do_not_move_position(backend: &dyn Backend, mut consumer: Consumer) {
     for timestamp in [1000, 2000, 3000] {
-        world.add(ProducerRecord::new("t", "v").partition(1).timestamp(timestamp));
+        backend.add(ProducerRecord::new("t", "v").partition(1).timestamp(timestamp));
     }
-    world.begin_at(tp(1), 1);
+    backend.set_log_start(tp(1), 1);
     consumer.assign(&[tp(1)]).unwrap();
     assert_eq!(consumer.beginning_offsets(&[tp(1), tp(0)]).unwrap(), [(tp(1), 1), (tp(0), 0)]);
     assert_eq!(consumer.end_offsets(&[tp(1), tp(0)]).unwrap(), [(tp(1), 3), (tp(0), 0)]);
@@ -301,37 +301,37 @@ fn lookups_do_not_move_position(world: &dyn World, mut consumer: Consumer) {
     assert_eq!(consumer.position(&tp(1)).unwrap(), 1);
 }
 
-fn listener_sees_assignments_and_revocations(world: &dyn World, mut consumer: Consumer) {
-    let told = Told::default();
-    consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
-    assert_nothing_comes(&mut consumer);
-    assert_eq!(told.take(), ["it assigned 01"]);
-    world.broker().create_partitions("t", 3).unwrap();
-    assert_nothing_comes(&mut consumer);
-    assert_eq!(told.take(), ["it revoked 01", "it assigned 012"]);
+fn listener_sees_assignments_and_revocations(backend: &dyn Backend, mut consumer: Consumer) {
+    let events = ListenerLog::default();
+    consumer.subscribe_with(&["t"], events.listener("it")).unwrap();
+    assert_poll_is_empty(&mut consumer);
+    assert_eq!(events.take(), ["it assigned 01"]);
+    backend.broker().create_partitions("t", 3).unwrap();
+    assert_poll_is_empty(&mut consumer);
+    assert_eq!(events.take(), ["it revoked 01", "it assigned 012"]);
     consumer.unsubscribe().unwrap();
-    assert_eq!(told.take(), ["it revoked 012"]);
+    assert_eq!(events.take(), ["it revoked 012"]);
 }
 
-fn evicted_member_cannot_commit_and_rejoins(world: &dyn World, mut consumer: Consumer) {
-    let told = Told::default();
-    add(world, 0, &["a"]);
-    consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
+fn evicted_member_cannot_commit_and_rejoins(backend: &dyn Backend, mut consumer: Consumer) {
+    let events = ListenerLog::default();
+    add(backend, 0, &["a"]);
+    consumer.subscribe_with(&["t"], events.listener("it")).unwrap();
     assert_eq!(poll(&mut consumer).len(), 1);
-    world.evict();
+    backend.evict();
     let error = consumer.commit_sync().unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::CommitFailed { group: "g".to_owned() });
     assert_eq!(poll(&mut consumer), [(0, 0, "a".to_owned())], "the uncommitted record should be redelivered");
-    assert_eq!(told.take(), ["it assigned 01", "it lost 01", "it assigned 01"]);
+    assert_eq!(events.take(), ["it assigned 01", "it lost 01", "it assigned 01"]);
     consumer.commit_sync().unwrap();
 }
 
-fn evicted_member_rejoins_with_consumer_protocol(world: &dyn World, consumer: Consumer) {
-    evicted_member_cannot_commit_and_rejoins(world, consumer);
+fn evicted_member_rejoins_with_consumer_protocol(backend: &dyn Backend, consumer: Consumer) {
+    evicted_member_cannot_commit_and_rejoins(backend, consumer);
 }
 
-fn wakeup_interrupts_one_call(world: &dyn World, mut consumer: Consumer) {
-    add(world, 0, &["a"]);
+fn wakeup_interrupts_one_call(backend: &dyn Backend, mut consumer: Consumer) {
+    add(backend, 0, &["a"]);
     consumer.subscribe(&["t"]).unwrap();
     consumer.waker().wake();
     assert_eq!(consumer.poll(HOUR).unwrap_err().kind(), &ErrorKind::Wakeup);

@@ -9,7 +9,7 @@ use thalweg::{
     RebalanceListener, TopicPartition,
 };
 
-use crate::support::{Simulated, fast, producer, send_each, tp};
+use crate::support::{SimulatedBroker, no_fsync, producer, send_each, tp};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -37,16 +37,16 @@ fn committed(broker: &Broker) -> Option<Offset> {
 }
 
 /// Returns a broker whose topic `t` has `count` records.
-fn with_records(count: usize) -> Simulated {
-    let simulated = Simulated::with_topic(1, fast());
+fn with_records(count: usize) -> SimulatedBroker {
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     send_each(&simulated.broker, (0..count).map(|number| number.to_string()));
     simulated
 }
 
 /// Stops the consumer's heartbeats and lets its session expire, as if its machine had crashed.
-fn evict(simulated: &Simulated, consumer: &Consumer) {
+fn evict(simulated: &SimulatedBroker, consumer: &Consumer) {
     Background::of(&simulated.broker).stop_heartbeats(consumer);
-    simulated.pass(46 * SECOND);
+    simulated.advance(46 * SECOND);
 }
 
 #[test]
@@ -65,9 +65,9 @@ fn auto_commit_loses_records_passed_to_unfinished_worker() {
     let simulated = with_records(12);
     let mut first = subscribed(&simulated.broker, automatic());
     assert_eq!(poll(&mut first).len(), 12); // passed to a worker that never finishes
-    simulated.pass(5 * SECOND);
+    simulated.advance(5 * SECOND);
     assert!(poll(&mut first).is_empty());
-    simulated.show();
+    simulated.sync_all();
     evict(&simulated, &first);
     let mut second = subscribed(&simulated.broker, automatic());
     assert!(poll(&mut second).is_empty());
@@ -79,7 +79,7 @@ fn records_since_last_auto_commit_are_redelivered_after_crash() {
     let simulated = with_records(3);
     let mut first = subscribed(&simulated.broker, automatic());
     assert_eq!(poll(&mut first).len(), 3);
-    simulated.pass(4 * SECOND);
+    simulated.advance(4 * SECOND);
     evict(&simulated, &first);
     let mut second = subscribed(&simulated.broker, automatic());
     assert_eq!(poll(&mut second), [0, 1, 2]);
@@ -173,28 +173,28 @@ fn naive_async_commit_retry_moves_offset_backwards() {
         assert_eq!(outcome.unwrap_err().kind(), &ErrorKind::RetriableCommitFailed);
         drop(consumer.commit_async_offsets(&again));
     });
-    simulated.broker.create_topic("t", 1, fast()).unwrap();
+    simulated.broker.create_topic("t", 1, no_fsync()).unwrap();
     consumer.commit_sync_offsets(&[(tp(0), 3000.into())]).unwrap();
-    simulated.show();
+    simulated.sync_all();
     assert_eq!(committed(&simulated.broker), Some(2000));
 }
 
 #[test]
 fn stalled_consumer_loses_partitions_after_max_poll_interval() {
     #[derive(Clone, Default)]
-    struct Lost(std::sync::Arc<std::sync::Mutex<usize>>);
-    impl RebalanceListener for Lost {
+    struct LostCounter(std::sync::Arc<std::sync::Mutex<usize>>);
+    impl RebalanceListener for LostCounter {
         fn on_partitions_lost(&mut self, _: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
             *self.0.lock().unwrap() += partitions.len();
             Ok(())
         }
     }
     let simulated = with_records(3);
-    let (config, lost) = (manual().max_poll_interval(20 * SECOND), Lost::default());
+    let (config, lost) = (manual().max_poll_interval(20 * SECOND), LostCounter::default());
     let mut stuck = simulated.broker.consumer(config).unwrap();
     stuck.subscribe_with(&["t"], lost.clone()).unwrap();
     assert_eq!(poll(&mut stuck).len(), 3);
-    simulated.pass(21 * SECOND);
+    simulated.advance(21 * SECOND);
     let mut next = subscribed(&simulated.broker, manual());
     assert_eq!(poll(&mut next), [0, 1, 2]);
     assert!(matches!(stuck.commit_sync().unwrap_err().kind(), ErrorKind::CommitFailed { .. }));
@@ -230,7 +230,7 @@ fn seeking_back_rereads_records_and_keeps_committed_offset() {
 #[test]
 fn records_are_ordered_within_each_partition() {
     for partitions in [1, 3] {
-        let simulated = Simulated::with_topic(partitions, fast());
+        let simulated = SimulatedBroker::with_topic(partitions, no_fsync());
         let producer = producer(&simulated.broker);
         for (number, value) in ["a", "b", "c", "d", "e"].into_iter().enumerate() {
             let record = ProducerRecord::new("t", value).partition(number as i32 % partitions);

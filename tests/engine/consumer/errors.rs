@@ -70,8 +70,8 @@ use thalweg::{
     TopicPartition,
 };
 
-use crate::groups::rebalance::{SECOND, config, settle};
-use crate::support::{Simulated, Store, fast, poll_values, producer, send_each, tp};
+use crate::groups::rebalance::{SECOND, config, poll_until_stable};
+use crate::support::{SimulatedBroker, TestDir, no_fsync, poll_values, producer, send_each, tp};
 
 const PROTOCOLS: [GroupProtocol; 2] = [GroupProtocol::Classic, GroupProtocol::Consumer];
 
@@ -94,7 +94,7 @@ fn member(broker: &Broker, config: &ConsumerConfig) -> Consumer {
 
 #[test]
 fn inconsistent_consumer_config_is_rejected() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let of = |config: ConsumerConfig| kind(broker.consumer(config));
     assert_eq!(of(ConsumerConfig::new().enable_auto_commit(true)), "InvalidConfig");
@@ -105,7 +105,7 @@ fn inconsistent_consumer_config_is_rejected() {
 #[test]
 fn invalid_topic_name_is_reported_and_other_topics_are_read() {
     for protocol in PROTOCOLS {
-        let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+        let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
         send_each(broker, ["x"]);
         let mut consumer = broker.consumer(config().group_protocol(protocol)).unwrap();
         consumer.subscribe(&["t", "no topic"]).unwrap();
@@ -119,8 +119,8 @@ fn invalid_topic_name_is_reported_and_other_topics_are_read() {
 
 #[test]
 fn poll_lists_partitions_without_offset_or_reset_policy() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync());
     let mut consumer = member(&broker, &config().auto_offset_reset(AutoOffsetReset::None));
     consumer.poll(Duration::ZERO).unwrap_err();
     consumer.seek(&tp(1), 0).unwrap();
@@ -132,8 +132,8 @@ fn poll_lists_partitions_without_offset_or_reset_policy() {
 
 #[test]
 fn deleted_assigned_partition_fails_every_poll_and_commit() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["x"]);
     let mut consumer = broker.consumer(config()).unwrap();
     consumer.assign(&[tp(0)]).unwrap();
@@ -148,8 +148,8 @@ fn deleted_assigned_partition_fails_every_poll_and_commit() {
 #[test]
 fn session_timeout_outside_broker_range_is_rejected() {
     let config = BrokerConfig::new().group_min_session_timeout(5 * SECOND).group_max_session_timeout(7 * SECOND);
-    let Simulated { broker, store: _store, .. } = Simulated::new(config);
-    broker.create_topic("t", 1, fast()).unwrap();
+    let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::new(config);
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     let of = |session| member(&broker, &self::config().session_timeout(session)).poll(Duration::ZERO);
     for seconds in [5, 7] {
         _ = of(seconds * SECOND).unwrap();
@@ -162,21 +162,21 @@ fn session_timeout_outside_broker_range_is_rejected() {
 
 #[test]
 fn member_without_common_assignor_is_rejected() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     let of = |strategy| member(broker, &config().partition_assignment_strategy([strategy]));
     let mut first = of(AssignmentStrategy::Range);
-    settle(&mut [&mut first]);
+    poll_until_stable(&mut [&mut first]);
     for other in [AssignmentStrategy::RoundRobin, AssignmentStrategy::CooperativeSticky] {
         let error = of(other).poll(Duration::ZERO).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InconsistentGroupProtocol { group: "g".to_owned() });
     }
-    settle(&mut [&mut first]);
+    poll_until_stable(&mut [&mut first]);
     assert_eq!(first.assignment(), [tp(0)], "the existing member must be unaffected");
 }
 
 #[test]
 fn unknown_server_side_assignor_is_rejected() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     let config = config().group_protocol(GroupProtocol::Consumer).group_remote_assignor("sticky");
     let error = member(broker, &config).poll(Duration::ZERO).unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::UnsupportedAssignor { group: "g".to_owned() });
@@ -184,7 +184,7 @@ fn unknown_server_side_assignor_is_rejected() {
 
 #[test]
 fn invalid_subscription_pattern_is_rejected() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let mut consumer = broker.consumer(config()).unwrap();
     for pattern in ["t(", ""] {
@@ -195,8 +195,8 @@ fn invalid_subscription_pattern_is_rejected() {
 
 #[test]
 fn offsets_for_times_fails_on_corrupt_batch() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(1000));
     let producer = producer(&broker);
     for number in 0..30 {
         let record = ProducerRecord::new("t", &[7; 40]).timestamp(1000 * number);
@@ -228,8 +228,8 @@ fn bad_offsets() -> [(Vec<(TopicPartition, OffsetAndMetadata)>, &'static str); 3
 
 #[test]
 fn commit_rejects_negative_offset_long_metadata_and_unknown_partition() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = broker.consumer(config()).unwrap();
     for (offsets, expected) in bad_offsets() {
         assert_eq!(kind(consumer.commit_sync_offsets(&offsets)), expected);
@@ -238,10 +238,10 @@ fn commit_rejects_negative_offset_long_metadata_and_unknown_partition() {
 
 #[test]
 fn commit_during_rebalance_fails_and_succeeds_afterwards() {
-    let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(4, no_fsync());
     let config = config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]);
     let [mut a, mut b] = [(); 2].map(|()| member(broker, &config));
-    settle(&mut [&mut a, &mut b]);
+    poll_until_stable(&mut [&mut a, &mut b]);
     let mut c = member(broker, &config);
     c.poll(Duration::ZERO).unwrap();
     a.poll(Duration::ZERO).unwrap(); // `a` and `c` now wait for `b` to rejoin
@@ -249,23 +249,23 @@ fn commit_during_rebalance_fails_and_succeeds_afterwards() {
     assert_eq!(error.kind(), &ErrorKind::RebalanceInProgress { group: "g".to_owned() });
     assert!(error.is_retriable());
     assert_eq!(kind(a.commit_async().wait()), "RetriableCommitFailed");
-    settle(&mut [&mut a, &mut b, &mut c]);
+    poll_until_stable(&mut [&mut a, &mut b, &mut c]);
     a.commit_sync().unwrap();
 }
 
 #[test]
 fn commit_async_reports_errors_through_callback() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
-    let (tell, told) = std::sync::mpsc::channel();
-    let refused = |consumer: &mut Consumer, offsets: &[_]| {
-        let tell = tell.clone();
-        consumer.commit_async_offsets(offsets).on_complete(move |_, _, outcome| tell.send(outcome).unwrap());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
+    let (sender, outcomes) = std::sync::mpsc::channel();
+    let async_commit_error = |consumer: &mut Consumer, offsets: &[_]| {
+        let sender = sender.clone();
+        consumer.commit_async_offsets(offsets).on_complete(move |_, _, outcome| sender.send(outcome).unwrap());
         let _ = consumer.commit_sync_offsets(&[]); // runs the callback
-        told.try_recv().unwrap().unwrap_err()
+        outcomes.try_recv().unwrap().unwrap_err()
     };
     let mut consumer = broker.consumer(config()).unwrap();
     for (offsets, expected) in bad_offsets() {
-        let error = refused(&mut consumer, &offsets);
+        let error = async_commit_error(&mut consumer, &offsets);
         if expected == "UnknownTopicOrPartition" {
             assert_eq!(error.kind(), &ErrorKind::RetriableCommitFailed, "the partition may still be created");
             let source = std::error::Error::source(&error).unwrap().downcast_ref::<Error>().unwrap();
@@ -279,10 +279,14 @@ fn commit_async_reports_errors_through_callback() {
 
     let named = config().group_instance_id("one");
     let mut older = member(broker, &named);
-    settle(&mut [&mut older]);
-    assert_eq!(name(&refused(&mut consumer, &[(tp(0), 0.into())])), "CommitFailed", "the group has a member");
+    poll_until_stable(&mut [&mut older]);
+    assert_eq!(
+        name(&async_commit_error(&mut consumer, &[(tp(0), 0.into())])),
+        "CommitFailed",
+        "the group has a member"
+    );
     let mut newer = member(broker, &named);
-    settle(&mut [&mut newer]);
+    poll_until_stable(&mut [&mut newer]);
     for _ in 0..2 {
         assert_eq!(kind(older.commit_async_offsets(&[(tp(0), 0.into())]).wait()), "FencedInstanceId");
     }
@@ -290,8 +294,8 @@ fn commit_async_reports_errors_through_callback() {
 
 #[test]
 fn committed_requires_group_id_and_honors_wakeup() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     assert_eq!(kind(broker.consumer(ConsumerConfig::new()).unwrap().committed(&[tp(0)])), "InvalidGroupId");
     let consumer = broker.consumer(config()).unwrap();
     consumer.waker().wake();
@@ -301,8 +305,8 @@ fn committed_requires_group_id_and_honors_wakeup() {
 
 #[test]
 fn poll_and_commit_fail_after_broker_close() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = broker.consumer(config()).unwrap();
     consumer.assign(&[tp(0)]).unwrap();
     consumer.poll(Duration::ZERO).unwrap();
@@ -313,9 +317,9 @@ fn poll_and_commit_fail_after_broker_close() {
 }
 
 /// A listener that fails every revocation.
-struct Unwilling;
+struct FailingListener;
 
-impl RebalanceListener for Unwilling {
+impl RebalanceListener for FailingListener {
     fn on_partitions_revoked(&mut self, _: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
         Err("no".into())
     }
@@ -324,11 +328,11 @@ impl RebalanceListener for Unwilling {
 #[test]
 fn listener_error_on_close_is_returned_and_member_leaves() {
     for protocol in PROTOCOLS {
-        let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+        let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
         let ends: [fn(Consumer) -> Result<()>; 2] = [|mut consumer| consumer.unsubscribe(), Consumer::close];
         for end in ends {
             let mut consumer = broker.consumer(config().group_protocol(protocol)).unwrap();
-            consumer.subscribe_with(&["t"], Unwilling).unwrap();
+            consumer.subscribe_with(&["t"], FailingListener).unwrap();
             consumer.poll(Duration::ZERO).unwrap();
             let error = end(consumer).unwrap_err();
             assert_eq!(error.kind(), &ErrorKind::CallbackFailed { callback: "on_partitions_revoked" });
@@ -339,21 +343,21 @@ fn listener_error_on_close_is_returned_and_member_leaves() {
 
 #[test]
 fn close_returns_first_error() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     let mut consumer = broker.consumer(config().enable_auto_commit(true)).unwrap();
-    consumer.subscribe_with(&["t"], Unwilling).unwrap();
+    consumer.subscribe_with(&["t"], FailingListener).unwrap();
     consumer.poll(Duration::ZERO).unwrap();
     broker.remove_group_members("g", None).unwrap();
     assert_eq!(kind(consumer.close()), "CommitFailed");
 }
 
 /// Pairs of a method name and an error kind.
-type Rows = BTreeSet<(String, String)>;
+type MethodErrors = BTreeSet<(String, String)>;
 
 #[test]
 fn every_documented_consumer_error_has_a_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut tested = Rows::new();
+    let mut tested = MethodErrors::new();
     for row in include_str!("errors.rs").lines().filter_map(|line| line.strip_prefix("//! | ")).skip(1) {
         let [calls, kinds, tests] = row.trim_end_matches(" |").split(" | ").collect::<Vec<_>>()[..] else {
             panic!("{row}")
@@ -367,7 +371,7 @@ fn every_documented_consumer_error_has_a_test() {
         let pairs = |call: &str| kinds.split(", ").map(|kind| (call.to_owned(), kind.to_owned())).collect::<Vec<_>>();
         tested.extend(calls.split(", ").flat_map(pairs));
     }
-    let mut documented = Rows::new();
+    let mut documented = MethodErrors::new();
     let entries = fs::read_dir(root.join("src/consumer")).unwrap().map(|entry| entry.unwrap().path());
     for file in entries.filter(|path| path.is_file()) {
         documented.extend(documented_errors(&fs::read_to_string(file).unwrap()));
@@ -378,8 +382,8 @@ fn every_documented_consumer_error_has_a_test() {
 }
 
 /// Returns the errors that the public consumer methods in `source` document.
-fn documented_errors(source: &str) -> Rows {
-    let (mut rows, mut kinds, mut is_consumer) = (Rows::new(), None::<Vec<&str>>, false);
+fn documented_errors(source: &str) -> MethodErrors {
+    let (mut rows, mut kinds, mut is_consumer) = (MethodErrors::new(), None::<Vec<&str>>, false);
     for line in source.lines() {
         let text = line.trim_start();
         if line.starts_with("impl ") {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig};
 
-use crate::support::{Simulated, Store, fast, send_batch, tp};
+use crate::support::{SimulatedBroker, TestDir, no_fsync, send_batch, tp};
 
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
@@ -23,7 +23,7 @@ fn poll(consumer: &mut Consumer) -> usize {
 /// The minimum applies to the sum over all partitions.
 #[test]
 fn poll_returns_nothing_until_fetch_min_bytes_are_available() {
-    let simulated = Simulated::with_topic(2, fast());
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
     let mut consumer = assigned(&simulated.broker, 2, 3000, Duration::from_secs(3600));
     for partition in [0, 1] {
         send_batch(&simulated.broker, partition, 1000);
@@ -41,28 +41,28 @@ fn poll_returns_nothing_until_fetch_min_bytes_are_available() {
 /// The wait starts at the first poll that finds too few bytes, and continues across polls.
 #[test]
 fn fetch_max_wait_expires_across_zero_timeout_polls() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
     send_batch(&simulated.broker, 0, 1000);
     for _ in 0..4 {
         assert_eq!(poll(&mut consumer), 0);
-        simulated.pass(MAX_WAIT / 5);
+        simulated.advance(MAX_WAIT / 5);
     }
-    simulated.pass(MAX_WAIT / 4);
+    simulated.advance(MAX_WAIT / 4);
     assert_eq!(poll(&mut consumer), 10);
     // The next wait starts from zero.
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!(poll(&mut consumer), 0);
-    simulated.pass(MAX_WAIT / 2);
+    simulated.advance(MAX_WAIT / 2);
     assert_eq!(poll(&mut consumer), 0);
-    simulated.pass(MAX_WAIT);
+    simulated.advance(MAX_WAIT);
     assert_eq!(poll(&mut consumer), 10);
 }
 
 /// Each poll waits for a fifth of `fetch.max.wait.ms`. Reading the simulated clock also advances it slightly.
 #[test]
 fn fetch_max_wait_accumulates_across_short_polls() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
     send_batch(&simulated.broker, 0, 1000);
     let polls = (1..20).find(|_| !consumer.poll(MAX_WAIT / 5).unwrap().is_empty());
@@ -71,7 +71,7 @@ fn fetch_max_wait_accumulates_across_short_polls() {
 
 #[test]
 fn long_poll_returns_when_fetch_max_wait_expires() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
     send_batch(&simulated.broker, 0, 1000);
     let before = simulated.disk.clock().timestamp();
@@ -83,7 +83,7 @@ fn long_poll_returns_when_fetch_max_wait_expires() {
 /// The minimum applies to the fetch, not to each poll.
 #[test]
 fn buffered_records_are_returned_regardless_of_fetch_min_bytes() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(4);
     let config = config.fetch_min_bytes(1000).fetch_max_wait(Duration::from_secs(3600));
     let mut consumer = simulated.broker.consumer(config).unwrap();
@@ -96,8 +96,8 @@ fn buffered_records_are_returned_regardless_of_fetch_min_bytes() {
 #[test]
 fn blocked_poll_returns_records_for_any_fetch_min_bytes() {
     for (min_bytes, max_wait) in [(0, MAX_WAIT), (1, MAX_WAIT), (2000, MAX_WAIT * 1000), (1000, Duration::ZERO)] {
-        let store = Store::new();
-        let broker = store.open_with_topic(1, fast());
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
         let mut consumer = assigned(&broker, 1, min_bytes, max_wait);
         thread::scope(|scope| {
             let reader = scope.spawn(move || {
@@ -127,8 +127,8 @@ fn ticks() -> u64 {
 
 /// Asserts that a poll that finds too few bytes uses almost no CPU time.
 fn assert_idle(min_bytes: usize, max_wait: Duration, batches: usize) {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = assigned(&broker, 1, min_bytes, max_wait);
     for _ in 0..batches {
         send_batch(&broker, 0, 1000);
@@ -159,8 +159,8 @@ fn idle_poll_does_not_spin_with_zero_fetch_max_wait() {
 /// `fetch.min.bytes` is capped at `fetch.max.bytes`, which is zero here.
 #[test]
 fn idle_poll_does_not_spin_with_zero_fetch_max_bytes() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).fetch_max_bytes(0);
     let mut consumer = broker.consumer(config).unwrap();
     consumer.assign(&[tp(0)]).unwrap();
@@ -171,7 +171,7 @@ fn idle_poll_does_not_spin_with_zero_fetch_max_bytes() {
 
 #[test]
 fn records_after_idle_period_wait_at_most_fetch_max_wait() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
     assert!(consumer.poll(MAX_WAIT * 10).unwrap().is_empty());
     send_batch(&simulated.broker, 0, 1000);
@@ -181,14 +181,14 @@ fn records_after_idle_period_wait_at_most_fetch_max_wait() {
 
 #[test]
 fn out_of_range_fetch_settings_are_rejected() {
-    let simulated = Simulated::with_topic(1, fast());
-    let refused = [
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let invalid = [
         ConsumerConfig::new().fetch_min_bytes(1 << 31),
         ConsumerConfig::new().fetch_min_bytes(usize::MAX),
         ConsumerConfig::new().fetch_max_wait(Duration::MAX),
         ConsumerConfig::new().fetch_max_wait(Duration::from_millis(1 << 31)),
     ];
-    for config in refused {
+    for config in invalid {
         let error = simulated.broker.consumer(config).unwrap_err();
         assert!(matches!(error.kind(), thalweg::ErrorKind::InvalidConfig { .. }), "{error}");
     }

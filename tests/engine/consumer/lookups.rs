@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, ErrorKind, ProducerRecord, TopicConfig};
 
-use crate::support::{Simulated, Store, consumer, fast, is_unknown, producer, send_batch, tp};
+use crate::support::{SimulatedBroker, TestDir, consumer, is_unknown_topic, no_fsync, producer, send_batch, tp};
 
 /// Creates topic `t` with timestamps 1000, 3000 and 2000 in partition 0, and 1000 in partition 1.
-fn with_times(store: &Store) -> Broker {
-    let broker = store.open_with_topic(3, fast());
+fn with_times(store: &TestDir) -> Broker {
+    let broker = store.open_with_topic(3, no_fsync());
     let producer = producer(&broker);
     for (partition, timestamp) in [(0, 1000), (0, 3000), (0, 2000), (1, 1000)] {
         producer.send(ProducerRecord::new("t", "v").partition(partition).timestamp(timestamp)).unwrap().wait().unwrap();
@@ -22,7 +22,7 @@ fn unassigned(broker: &Broker) -> Consumer {
 
 #[test]
 fn offsets_for_times_returns_first_record_at_or_after_timestamp() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_times(&store);
     let times = [(tp(1), 1001), (tp(0), 1001), (tp(0), 0), (tp(2), 0), (tp(0), 3001)];
     let found = unassigned(&broker).offsets_for_times(&times).unwrap();
@@ -35,22 +35,22 @@ fn offsets_for_times_returns_first_record_at_or_after_timestamp() {
 
 #[test]
 fn lookups_reject_negative_timestamp_and_unknown_partition() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_times(&store);
     let consumer = unassigned(&broker);
-    let refused = consumer.offsets_for_times(&[(tp(0), 0), (tp(1), -1)]).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::IllegalArgument { .. }));
-    assert_eq!(refused.partition(), Some(&tp(1)));
-    assert!(is_unknown(&consumer.offsets_for_times(&[(tp(3), 0)]).unwrap_err()));
-    assert!(is_unknown(&consumer.beginning_offsets(&[tp(0), tp(3)]).unwrap_err()));
-    assert!(is_unknown(&consumer.end_offsets(&[tp(3)]).unwrap_err()));
+    let error = consumer.offsets_for_times(&[(tp(0), 0), (tp(1), -1)]).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }));
+    assert_eq!(error.partition(), Some(&tp(1)));
+    assert!(is_unknown_topic(&consumer.offsets_for_times(&[(tp(3), 0)]).unwrap_err()));
+    assert!(is_unknown_topic(&consumer.beginning_offsets(&[tp(0), tp(3)]).unwrap_err()));
+    assert!(is_unknown_topic(&consumer.end_offsets(&[tp(3)]).unwrap_err()));
 }
 
 #[test]
 fn beginning_and_end_offsets_report_readable_range_without_seeking() {
-    let simulated = Simulated::with_topic(2, TopicConfig::new());
+    let simulated = SimulatedBroker::with_topic(2, TopicConfig::new());
     send_batch(&simulated.broker, 0, 1000);
-    simulated.show();
+    simulated.sync_all();
     send_batch(&simulated.broker, 0, 1000);
     simulated.broker.partition(&tp(0)).unwrap().delete_records(1).unwrap();
     let mut consumer = simulated.broker.consumer(ConsumerConfig::new()).unwrap();
@@ -64,7 +64,7 @@ fn beginning_and_end_offsets_report_readable_range_without_seeking() {
 
 #[test]
 fn current_lag_is_none_until_position_is_known() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_times(&store);
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(1);
     let mut consumer = broker.consumer(config).unwrap();
@@ -80,8 +80,8 @@ fn current_lag_is_none_until_position_is_known() {
 
 #[test]
 fn list_topics_includes_internal_topics() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
     consumer.poll(Duration::ZERO).unwrap();
@@ -94,8 +94,8 @@ fn list_topics_includes_internal_topics() {
 
 #[test]
 fn lookups_fail_after_broker_close() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let consumer = unassigned(&broker);
     broker.close().unwrap();
     let errors = [

@@ -5,12 +5,12 @@ use std::time::Duration;
 use thalweg::simulation::Background;
 use thalweg::{AutoOffsetReset, ConsumerConfig, GroupProtocol};
 
-use crate::groups::rebalance::{SECOND, Told, config, member, settle};
-use crate::support::{Simulated, fast, send_batch, tp};
+use crate::groups::rebalance::{ListenerLog, SECOND, config, member, poll_until_stable};
+use crate::support::{SimulatedBroker, no_fsync, send_batch, tp};
 
 #[test]
 fn metrics_count_fetched_and_returned_records() {
-    let simulated = Simulated::with_topic(2, fast());
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
     send_batch(&simulated.broker, 0, 1000);
     send_batch(&simulated.broker, 0, 1000);
     send_batch(&simulated.broker, 1, 900);
@@ -40,12 +40,12 @@ fn metrics_count_fetched_and_returned_records() {
 
 #[test]
 fn metrics_measure_time_between_polls() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut consumer = simulated.broker.consumer(ConsumerConfig::new()).unwrap();
     consumer.assign(&[tp(0)]).unwrap();
     for millis in [100, 200, 300] {
         consumer.poll(Duration::ZERO).unwrap();
-        simulated.pass(Duration::from_millis(millis));
+        simulated.advance(Duration::from_millis(millis));
     }
     let metrics = consumer.metrics();
     // Reading the simulated clock advances it slightly.
@@ -61,17 +61,17 @@ fn metrics_measure_time_between_polls() {
 #[test]
 fn metrics_count_commits_heartbeats_and_rebalances() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
-        let simulated = Simulated::with_topic(2, fast());
-        let told = Told::default();
+        let simulated = SimulatedBroker::with_topic(2, no_fsync());
+        let events = ListenerLog::default();
         let config = config().group_protocol(protocol);
-        let mut a = member(&simulated.broker, "a", &config, &told);
+        let mut a = member(&simulated.broker, "a", &config, &events);
         assert_eq!(a.metrics().group.heartbeat_total, 0);
-        settle(&mut [&mut a]);
-        let mut b = member(&simulated.broker, "b", &config, &told);
-        settle(&mut [&mut a, &mut b]);
+        poll_until_stable(&mut [&mut a]);
+        let mut b = member(&simulated.broker, "b", &config, &events);
+        poll_until_stable(&mut [&mut a, &mut b]);
         a.commit_sync().unwrap(); // commits the positions, although nothing was read
         a.commit_async();
-        simulated.pass(6 * SECOND);
+        simulated.advance(6 * SECOND);
         let group = a.metrics().group;
         assert_eq!((group.assigned_partitions, group.commits.count, group.failed_rebalance_total), (1, 2, 0));
         assert!(Duration::ZERO < group.commit_sync_time);
@@ -84,8 +84,8 @@ fn metrics_count_commits_heartbeats_and_rebalances() {
         assert!(text.contains("rebalance-total 2\n") && text.contains("commit-total 2\n"), "{text}");
 
         Background::of(&simulated.broker).stop_heartbeats(&a);
-        simulated.pass(Duration::from_secs(60));
-        settle(&mut [&mut a, &mut b]);
+        simulated.advance(Duration::from_secs(60));
+        poll_until_stable(&mut [&mut a, &mut b]);
         let group = a.metrics().group;
         assert_eq!(group.lost.count, 1, "{group:?}");
         let beats = group.heartbeat_total;
@@ -97,16 +97,16 @@ fn metrics_count_commits_heartbeats_and_rebalances() {
 
 #[test]
 fn abandoned_rebalance_is_excluded_from_rebalance_latency() {
-    let simulated = Simulated::with_topic(1, fast());
-    let mut first = member(&simulated.broker, "first", &config(), &Told::default());
-    settle(&mut [&mut first]);
-    let mut other = member(&simulated.broker, "other", &config(), &Told::default());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let mut first = member(&simulated.broker, "first", &config(), &ListenerLog::default());
+    poll_until_stable(&mut [&mut first]);
+    let mut other = member(&simulated.broker, "other", &config(), &ListenerLog::default());
     other.poll(Duration::ZERO).unwrap(); // waits for the first member to rejoin
     other.unsubscribe().unwrap();
     first.close().unwrap();
-    simulated.pass(60 * SECOND);
+    simulated.advance(60 * SECOND);
     other.subscribe(&["t"]).unwrap();
-    settle(&mut [&mut other]);
+    poll_until_stable(&mut [&mut other]);
     let rebalances = other.metrics().group.rebalances;
     assert!(rebalances.count == 1 && rebalances.max < SECOND, "{rebalances:?}");
 }

@@ -11,7 +11,7 @@ use thalweg::{
     OffsetAndMetadata, ProducerConfig, ProducerRecord, Result, TopicPartition, typed,
 };
 
-use crate::groups::rebalance::{Told, config};
+use crate::groups::rebalance::{ListenerLog, config};
 use crate::support::tp;
 
 fn poll(consumer: &mut Consumer) -> Vec<(i32, Offset)> {
@@ -52,16 +52,19 @@ fn mock_rebalance_assigns_exactly_the_given_partitions() {
     for (config, expected) in protocols {
         let (mut consumer, mock) = MockConsumer::new(config).unwrap();
         mock.update_end_offsets(&[(tp(2), 0)]).unwrap();
-        let told = Told::default();
-        consumer.subscribe_with(&["t"], told.listener("")).unwrap();
+        let events = ListenerLog::default();
+        consumer.subscribe_with(&["t"], events.listener("")).unwrap();
         assert_eq!(poll(&mut consumer), []);
-        assert_eq!((consumer.assignment(), told.take()), (vec![tp(0), tp(1), tp(2)], vec![" assigned 012".to_owned()]));
+        assert_eq!(
+            (consumer.assignment(), events.take()),
+            (vec![tp(0), tp(1), tp(2)], vec![" assigned 012".to_owned()])
+        );
         for partitions in [&[tp(0), tp(1)][..], &[], &[tp(0)], &[tp(1)]] {
             mock.rebalance(partitions).unwrap();
             assert_eq!(poll(&mut consumer), []);
             assert_eq!(consumer.assignment(), partitions);
         }
-        assert_eq!(told.take().join(",").trim_start(), expected);
+        assert_eq!(events.take().join(",").trim_start(), expected);
         // The assignment survives rebalances with other causes.
         mock.add_record(ProducerRecord::new("t", "v").partition(3)).unwrap();
         assert_eq!(poll(&mut consumer), []);
@@ -108,13 +111,13 @@ fn mock_sets_beginning_and_end_offsets() {
     consumer.seek(&tp(0), 0).unwrap();
     let error = consumer.poll(Duration::ZERO).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::OffsetOutOfRange { requested: 0, log_start: 1, .. }), "{error}");
-    let is_refused = |outcome: Result<()>| {
+    let assert_rejected = |outcome: Result<()>| {
         let error = outcome.unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
     };
-    is_refused(mock.update_beginning_offsets(&[(tp(0), 0)]));
-    is_refused(mock.update_end_offsets(&[(tp(0), 10)]));
-    is_refused(mock.update_end_offsets(&[(tp(0), Offset::MAX)]));
+    assert_rejected(mock.update_beginning_offsets(&[(tp(0), 0)]));
+    assert_rejected(mock.update_end_offsets(&[(tp(0), 10)]));
+    assert_rejected(mock.update_end_offsets(&[(tp(0), Offset::MAX)]));
 }
 
 #[test]
@@ -168,15 +171,15 @@ fn mock_poll_advances_simulated_clock_without_blocking() {
 #[test]
 fn mock_consumer_is_evicted_after_max_poll_interval() {
     let (mut consumer, mock) = MockConsumer::new(config().max_poll_interval(Duration::from_secs(60))).unwrap();
-    let told = Told::default();
+    let events = ListenerLog::default();
     mock.add_record(ProducerRecord::new("t", "v")).unwrap();
-    consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
+    consumer.subscribe_with(&["t"], events.listener("it")).unwrap();
     assert_eq!(poll(&mut consumer), [(0, 0)]);
     mock.clock().advance(Duration::from_secs(59));
     assert_eq!(poll(&mut consumer), []);
     mock.clock().advance(Duration::from_secs(61));
     assert_eq!(poll(&mut consumer), [(0, 0)]);
-    assert_eq!(told.take(), ["it assigned 0", "it lost 0", "it assigned 0"]);
+    assert_eq!(events.take(), ["it assigned 0", "it lost 0", "it assigned 0"]);
 }
 
 #[test]

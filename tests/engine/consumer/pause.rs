@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, ErrorKind, Offset};
 
-use crate::support::{Store, consumer, fast, send_batch, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, send_batch, send_each, tp};
 
 fn assigned(broker: &Broker, config: ConsumerConfig) -> Consumer {
     let mut consumer = broker.consumer(config.auto_offset_reset(AutoOffsetReset::Earliest)).unwrap();
@@ -19,8 +19,8 @@ fn poll(consumer: &mut Consumer) -> Vec<(i32, Offset)> {
 
 #[test]
 fn paused_partition_keeps_buffered_records_until_resumed() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
     let mut consumer = assigned(&broker, ConsumerConfig::new().max_poll_records(1));
     assert_eq!(poll(&mut consumer), [(0, 0)]);
@@ -36,8 +36,8 @@ fn paused_partition_keeps_buffered_records_until_resumed() {
 
 #[test]
 fn pause_does_not_affect_other_partitions() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     for partition in 0..2 {
         send_batch(&broker, partition, 1000);
     }
@@ -52,8 +52,8 @@ fn pause_does_not_affect_other_partitions() {
 
 #[test]
 fn seek_on_paused_partition_drops_buffer_and_stays_paused() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
     let mut consumer = assigned(&broker, ConsumerConfig::new().max_poll_records(1));
     assert_eq!(poll(&mut consumer), [(0, 0)]);
@@ -67,8 +67,8 @@ fn seek_on_paused_partition_drops_buffer_and_stays_paused() {
 /// This keeps the consumer's memory bounded by one fetch.
 #[test]
 fn buffered_records_of_paused_partition_count_against_fetch_max_bytes() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     for _ in 0..5 {
         for partition in 0..2 {
             send_batch(&broker, partition, 1000);
@@ -90,11 +90,11 @@ fn buffered_records_of_paused_partition_count_against_fetch_max_bytes() {
 
 #[test]
 fn pause_and_resume_change_nothing_if_any_partition_is_unassigned() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync());
     let mut consumer = assigned(&broker, ConsumerConfig::new());
-    let refused = consumer.pause(&[tp(0), tp(2)]).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::IllegalState { .. }));
+    let error = consumer.pause(&[tp(0), tp(2)]).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::IllegalState { .. }));
     assert!(consumer.paused().is_empty());
     consumer.pause(&[tp(1), tp(0)]).unwrap();
     consumer.resume(&[tp(0), tp(2)]).unwrap_err();
@@ -103,8 +103,8 @@ fn pause_and_resume_change_nothing_if_any_partition_is_unassigned() {
 
 #[test]
 fn reassigned_partition_is_no_longer_paused() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     let mut consumer = assigned(&broker, ConsumerConfig::new());
     consumer.pause(&[tp(0), tp(1)]).unwrap();
     consumer.assign(&[tp(1)]).unwrap();
@@ -114,8 +114,8 @@ fn reassigned_partition_is_no_longer_paused() {
 
 #[test]
 fn fully_paused_member_stays_in_group() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a"]);
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();

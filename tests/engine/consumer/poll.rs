@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, ErrorKind, ProducerConfig, ProducerRecord};
 
-use crate::support::{Store, consumer, fast, poll_values, producer, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, poll_values, producer, send_each, tp};
 
 fn assigned(broker: &Broker, config: ConsumerConfig) -> Consumer {
     let mut consumer = broker.consumer(config).unwrap();
@@ -16,8 +16,8 @@ fn assigned(broker: &Broker, config: ConsumerConfig) -> Consumer {
 
 #[test]
 fn poll_returns_records_in_order_within_max_poll_records() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(4000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(4000));
     let producer = broker.producer(ProducerConfig::new().batch_size(700)).unwrap();
     for number in 0..1000u32 {
         producer.send(ProducerRecord::new("t", &number.to_be_bytes())).unwrap().detach();
@@ -43,8 +43,8 @@ fn poll_returns_records_in_order_within_max_poll_records() {
 
 #[test]
 fn auto_offset_reset_selects_initial_position() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
     let position = |policy| assigned(&broker, ConsumerConfig::new().auto_offset_reset(policy)).position(&tp(0));
     assert_eq!(position(AutoOffsetReset::Earliest).unwrap(), 0);
@@ -55,8 +55,8 @@ fn auto_offset_reset_selects_initial_position() {
 
 #[test]
 fn by_duration_reset_starts_at_first_recent_record() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let hour = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::ByDuration(Duration::from_secs(3600)));
     let send = |record: ProducerRecord<'_>| {
         broker.producer(ProducerConfig::new()).unwrap().send(record.partition(0)).unwrap().wait().unwrap()
@@ -77,8 +77,8 @@ fn by_duration_reset_starts_at_first_recent_record() {
 
 #[test]
 fn out_of_range_position_is_reset_or_fails() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b"]);
     let at = |policy| {
         let mut consumer = assigned(&broker, ConsumerConfig::new().auto_offset_reset(policy));
@@ -99,8 +99,8 @@ fn out_of_range_position_is_reset_or_fails() {
 
 #[test]
 fn seek_moves_position_and_drops_buffered_records() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..20u8).map(|value| [value]));
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(3);
     let mut consumer = assigned(&broker, config);
@@ -118,8 +118,8 @@ fn seek_moves_position_and_drops_buffered_records() {
 
 #[test]
 fn subscribe_and_assign_are_mutually_exclusive() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = consumer(&broker, "g");
     let illegal = |error: thalweg::Error| assert!(matches!(error.kind(), ErrorKind::IllegalState { .. }), "{error}");
     illegal(consumer.poll(Duration::ZERO).unwrap_err());
@@ -140,7 +140,7 @@ fn subscribe_and_assign_are_mutually_exclusive() {
 
 #[test]
 fn blocked_poll_is_woken_by_append() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(3, thalweg::TopicConfig::new());
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
@@ -161,8 +161,8 @@ fn blocked_poll_is_woken_by_append() {
 
 #[test]
 fn broker_close_fails_blocked_poll() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
     consumer.poll(Duration::ZERO).unwrap();
@@ -175,8 +175,8 @@ fn broker_close_fails_blocked_poll() {
 
 #[test]
 fn busy_partition_does_not_starve_others() {
-    let store = Store::new();
-    let broker = store.open_with_topic(4, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(4, no_fsync());
     let producer = broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
     for _ in 0..1000 {
         producer.send(ProducerRecord::new("t", &[0; 100]).partition(0)).unwrap().detach();
@@ -195,8 +195,8 @@ fn busy_partition_does_not_starve_others() {
 
 #[test]
 fn corrupt_batch_fails_poll_after_preceding_records_until_skipped() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(1000));
     send_each(&broker, (0..30u8).map(|value| [value; 40]));
     let batch = broker.partition(&tp(0)).unwrap().fetch(0, &thalweg::FetchOptions::new().max_bytes(0)).unwrap().len();
     broker.close().unwrap();
@@ -217,8 +217,8 @@ fn corrupt_batch_fails_poll_after_preceding_records_until_skipped() {
 }
 
 /// Opens a broker whose topic `t` has three partitions. Partition 0 fails to load, and the others have 20 records each.
-fn with_damaged_partition(store: &Store) -> Broker {
-    let broker = store.open_with_topic(3, fast());
+fn with_damaged_partition(store: &TestDir) -> Broker {
+    let broker = store.open_with_topic(3, no_fsync());
     let producer = producer(&broker);
     for partition in 0..3 {
         for number in 0..20u8 {
@@ -233,7 +233,7 @@ fn with_damaged_partition(store: &Store) -> Broker {
 
 #[test]
 fn corrupt_partition_reports_error_while_others_are_consumed() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_damaged_partition(&store);
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
@@ -253,7 +253,7 @@ fn corrupt_partition_reports_error_while_others_are_consumed() {
 
 #[test]
 fn partition_error_is_not_starved_by_busy_partitions() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_damaged_partition(&store);
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(1);
     let mut consumer = broker.consumer(config).unwrap();
@@ -265,8 +265,8 @@ fn partition_error_is_not_starved_by_busy_partitions() {
 #[test]
 fn order_is_per_partition_and_total_with_one_partition() {
     for partitions in [3, 1] {
-        let store = Store::new();
-        let broker = store.open_with_topic(partitions, fast());
+        let store = TestDir::new();
+        let broker = store.open_with_topic(partitions, no_fsync());
         let producer = producer(&broker);
         for (number, value) in (0..).zip(["a", "b", "c", "d", "e"]) {
             producer.send(ProducerRecord::new("t", value).partition(number % partitions)).unwrap().wait().unwrap();
@@ -284,7 +284,7 @@ fn order_is_per_partition_and_total_with_one_partition() {
 }
 
 /// Turns the batches `numbers` into control batches, in a log of `count` batches of equal size.
-fn make_control(store: &Store, numbers: std::ops::Range<usize>, count: usize) {
+fn make_control(store: &TestDir, numbers: std::ops::Range<usize>, count: usize) {
     let path = store.file("00000000000000000000.log");
     let mut log = std::fs::read(&path).unwrap();
     let size = log.len() / count;
@@ -299,8 +299,8 @@ fn make_control(store: &Store, numbers: std::ops::Range<usize>, count: usize) {
 /// The caller has to learn that the position moved past records that applications never see.
 #[test]
 fn poll_of_only_control_batches_returns_early_with_next_offset() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
     broker.close().unwrap();
     make_control(&store, 1..3, 3);
@@ -328,7 +328,7 @@ fn poll_of_only_control_batches_returns_early_with_next_offset() {
 
 #[test]
 fn flush_ignores_failed_partitions_that_producer_did_not_use() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_damaged_partition(&store);
     let producer = producer(&broker);
     let ack = producer.send(ProducerRecord::new("t", "v").partition(1)).unwrap();
@@ -341,8 +341,8 @@ fn flush_ignores_failed_partitions_that_producer_did_not_use() {
 #[test]
 #[cfg(target_os = "linux")]
 fn idle_poll_does_not_spin() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
     consumer.poll(Duration::ZERO).unwrap();
@@ -359,8 +359,8 @@ fn idle_poll_does_not_spin() {
 /// Each client references the whole broker, whose state would print as megabytes.
 #[test]
 fn client_debug_output_omits_broker_state() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let consumer = assigned(&broker, ConsumerConfig::new().client_id("till"));
     let shown = format!("{consumer:?}");
     assert!(shown.contains("till") && shown.contains("\"t\""), "{shown}");

@@ -7,11 +7,11 @@ use thalweg::{
     OffsetAndMetadata, ProducerRecord, Rebalance, RebalanceListener, Result, TopicPartition,
 };
 
-use crate::support::{Simulated, Store, consumer, fast, poll_values, producer, send_each, tp};
+use crate::support::{SimulatedBroker, TestDir, consumer, no_fsync, poll_values, producer, send_each, tp};
 
-fn make_anew(broker: &Broker, records: usize) {
+fn recreate_topic(broker: &Broker, records: usize) {
     broker.delete_topic("t").unwrap();
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     send_each(broker, vec!["new"; records]);
 }
 
@@ -24,27 +24,27 @@ fn offsets(broker: &Broker, group: &str, count: usize) -> Vec<Offset> {
 
 #[test]
 fn offsets_of_old_topic_are_rejected_for_recreated_topic() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["old"; 10]);
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
     let records = consumer.poll(Duration::from_secs(10)).unwrap();
     let found = records.next_offsets();
-    let written_down = [(tp(0), records.len() as Offset)].map(|(partition, offset)| (partition, offset.into()));
-    make_anew(&broker, 20);
+    let plain_offsets = [(tp(0), records.len() as Offset)].map(|(partition, offset)| (partition, offset.into()));
+    recreate_topic(&broker, 20);
 
-    let is_refused = |outcome: Result<()>| {
+    let assert_rejected = |outcome: Result<()>| {
         let error = outcome.unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::InconsistentTopicId { .. }), "{error}");
         assert!(!error.is_retriable());
     };
-    is_refused(consumer.commit_sync_offsets(&written_down));
-    is_refused(consumer.commit_sync_offsets(&found));
-    is_refused(consumer.commit_async_offsets(&found).wait());
+    assert_rejected(consumer.commit_sync_offsets(&plain_offsets));
+    assert_rejected(consumer.commit_sync_offsets(&found));
+    assert_rejected(consumer.commit_async_offsets(&found).wait());
     assert_eq!(poll_values(&mut consumer, 20).first().map(|record| record.1), Some(0));
-    is_refused(consumer.commit_sync_offsets(&found)); // still rejected after reading the new topic
-    is_refused(consumer.seek(&tp(0), found[0].1.clone()));
+    assert_rejected(consumer.commit_sync_offsets(&found)); // still rejected after reading the new topic
+    assert_rejected(consumer.seek(&tp(0), found[0].1.clone()));
     consumer.close().unwrap();
     assert_eq!(offsets(&broker, "g", 20), (0..20).collect::<Vec<_>>());
 }
@@ -55,14 +55,14 @@ fn other() -> TopicPartition {
 
 /// Returns a member of group `g` that has read three records of `t` and one of `other`. Then `t` is recreated.
 fn with_old_topic(broker: &Broker, config: ConsumerConfig, listener: impl RebalanceListener + 'static) -> Consumer {
-    broker.create_topic("other", 1, fast()).unwrap();
+    broker.create_topic("other", 1, no_fsync()).unwrap();
     send_each(broker, ["old"; 3]);
     producer(broker).send(ProducerRecord::new("other", "v")).unwrap().wait().unwrap();
     let config = config.group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let mut consumer = broker.consumer(config).unwrap();
     consumer.subscribe_with(&["t", "other"], listener).unwrap();
     assert_eq!(poll_values(&mut consumer, 4).len(), 4);
-    make_anew(broker, 2);
+    recreate_topic(broker, 2);
     consumer
 }
 
@@ -75,10 +75,10 @@ fn committed(broker: &Broker) -> [Option<Offset>; 2] {
 #[test]
 fn calls_on_recreated_topic_fail_until_next_poll() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
-        let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+        let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
         let config = ConsumerConfig::new().enable_auto_commit(false).group_protocol(protocol);
         let consumer = &mut with_old_topic(broker, config, ());
-        let refused = [
+        let outcomes = [
             consumer.commit_sync(),
             consumer.commit_async().wait(),
             consumer.seek(&tp(0), 1),
@@ -88,7 +88,7 @@ fn calls_on_recreated_topic_fail_until_next_poll() {
             consumer.resume(&[tp(0)]),
             consumer.position(&tp(0)).map(drop),
         ];
-        for outcome in refused {
+        for outcome in outcomes {
             let error = outcome.unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::InconsistentTopicId { topic } if topic == "t"), "{error}");
         }
@@ -106,9 +106,9 @@ fn calls_on_recreated_topic_fail_until_next_poll() {
 }
 
 /// A listener that commits when partitions are revoked.
-struct Last;
+struct CommitOnRevoke;
 
-impl RebalanceListener for Last {
+impl RebalanceListener for CommitOnRevoke {
     fn on_partitions_revoked(&mut self, rebalance: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
         Ok(rebalance.commit_sync()?)
     }
@@ -117,12 +117,12 @@ impl RebalanceListener for Last {
 #[test]
 fn close_commits_other_topics_when_one_was_recreated() {
     for is_automatic in [true, false] {
-        let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+        let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
         let config = ConsumerConfig::new().enable_auto_commit(is_automatic);
         let closed = if is_automatic {
             with_old_topic(broker, config, ()).close()
         } else {
-            with_old_topic(broker, config, Last).close()
+            with_old_topic(broker, config, CommitOnRevoke).close()
         };
         assert_eq!(committed(broker), [None, Some(1)]);
         assert_eq!(closed.is_ok(), is_automatic, "only the listener's commit should report an error: {closed:?}");
@@ -131,26 +131,26 @@ fn close_commits_other_topics_when_one_was_recreated() {
 
 #[test]
 fn committed_offset_is_dropped_when_topic_files_are_removed() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["old"; 3]);
     consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 2.into())]).unwrap();
     assert_eq!(offsets(&broker, "g", 1), [2]);
     broker.close().unwrap();
-    for name in store.names_of_topic() {
+    for name in store.topic_entries() {
         let path = store.dir.path().join(name);
         if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }.unwrap();
     }
     let broker = store.open();
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     send_each(&broker, ["new"; 3]);
     assert_eq!(offsets(&broker, "g", 3), [0, 1, 2]);
 }
 
 #[test]
 fn manually_reassigned_partition_resumes_at_previous_position() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let mut consumer = broker.consumer(config.auto_commit_interval(Duration::from_secs(3600))).unwrap();
     send_each(&broker, ["v"]);
@@ -164,8 +164,8 @@ fn manually_reassigned_partition_resumes_at_previous_position() {
 
 #[test]
 fn deleted_records_count_as_deleted_unread_not_lag() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(500));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(500));
     send_each(&broker, ["v"; 6]);
     let mut consumer = consumer(&broker, "g");
     consumer.assign(&[tp(0)]).unwrap();
@@ -182,7 +182,7 @@ fn deleted_records_count_as_deleted_unread_not_lag() {
 
     send_each(&broker, vec!["v"; 100]);
     consumer.commit_sync_offsets(&[(tp(0), 10.into())]).unwrap();
-    broker.alter_topic("t", fast().internal_segment_bytes(500).retention_bytes(Some(0))).unwrap();
+    broker.alter_topic("t", no_fsync().internal_segment_bytes(500).retention_bytes(Some(0))).unwrap();
     assert!(broker.enforce_retention().unwrap() > 0);
     let group = broker.group("g").unwrap();
     assert_eq!((group.offsets[0].lag(), group.offsets[0].deleted_unread), (Some(0), 3 + 96));
@@ -192,8 +192,8 @@ fn deleted_records_count_as_deleted_unread_not_lag() {
 #[test]
 fn consumed_but_uncommitted_records_do_not_count_as_deleted_unread() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
-        let store = Store::new();
-        let broker = store.open_with_topic(1, fast());
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
         let config = ConsumerConfig::new().group_id("g").group_protocol(protocol).enable_auto_commit(false);
         let mut consumer = broker.consumer(config.auto_offset_reset(AutoOffsetReset::Earliest)).unwrap();
         consumer.subscribe(&["other"]).unwrap();

@@ -8,7 +8,7 @@ use thalweg::{
     ProducerRecord, TopicPartition,
 };
 
-use crate::support::{Simulated, Store, consumer, fast, poll_values, producer, send_each, tp};
+use crate::support::{SimulatedBroker, TestDir, consumer, no_fsync, poll_values, producer, send_each, tp};
 
 const POLICIES: [AutoOffsetReset; 2] = [AutoOffsetReset::Earliest, AutoOffsetReset::None];
 
@@ -24,8 +24,8 @@ fn offsets(consumer: &mut Consumer) -> Vec<Offset> {
 
 #[test]
 fn seek_to_beginning_rereads_records_and_keeps_committed_offset() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     let producer = producer(&broker);
     for number in 0..10 {
         producer.send(ProducerRecord::new("t", "v").partition(number % 2)).unwrap().wait().unwrap();
@@ -49,8 +49,8 @@ fn seek_to_beginning_rereads_records_and_keeps_committed_offset() {
 
 #[test]
 fn seek_to_end_is_evaluated_lazily() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a"]);
     let mut consumer = assigned(&broker, AutoOffsetReset::Earliest);
     consumer.seek_to_end(&[tp(0)]).unwrap();
@@ -67,8 +67,8 @@ fn seek_to_end_is_evaluated_lazily() {
 
 #[test]
 fn seek_moves_nothing_if_any_partition_is_unassigned() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     send_each(&broker, ["a", "b"]);
     let mut consumer = assigned(&broker, AutoOffsetReset::Earliest);
     consumer.seek(&tp(0), 1).unwrap();
@@ -80,8 +80,8 @@ fn seek_moves_nothing_if_any_partition_is_unassigned() {
 
 #[test]
 fn seek_overrides_committed_offset_which_overrides_reset_policy() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync());
     let producer = producer(&broker);
     for partition in [0, 1, 2, 0, 1, 2, 0, 1, 2] {
         producer.send(ProducerRecord::new("t", "v").partition(partition)).unwrap().wait().unwrap();
@@ -98,8 +98,8 @@ fn seek_overrides_committed_offset_which_overrides_reset_policy() {
 
 #[test]
 fn seek_clears_deferred_missing_offset_error() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     let producer = producer(&broker);
     for partition in 0..2 {
         producer.send(ProducerRecord::new("t", "v").partition(partition)).unwrap().wait().unwrap();
@@ -114,7 +114,7 @@ fn seek_clears_deferred_missing_offset_error() {
 
 #[test]
 fn by_duration_reset_is_relative_to_time_of_lookup() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let send = || send_each(&simulated.broker, ["v"])[0];
     let position = |seconds| {
         let policy = AutoOffsetReset::ByDuration(Duration::from_secs(seconds));
@@ -123,12 +123,12 @@ fn by_duration_reset_is_relative_to_time_of_lookup() {
     assert_eq!(position(60), 0, "the log is empty");
     for _ in 0..5 {
         send();
-        simulated.pass(Duration::from_secs(100));
+        simulated.advance(Duration::from_secs(100));
     }
     assert_eq!([50, 150, 350, 10_000].map(position), [5, 4, 2, 0]);
     // The age is measured when the position is first needed.
     let mut consumer = assigned(&simulated.broker, AutoOffsetReset::ByDuration(Duration::from_secs(150)));
-    simulated.pass(Duration::from_secs(100));
+    simulated.advance(Duration::from_secs(100));
     assert_eq!(consumer.position(&tp(0)).unwrap(), 5);
     // The same policy applies to a position that is out of range.
     consumer.seek(&tp(0), 0).unwrap();
@@ -138,9 +138,9 @@ fn by_duration_reset_is_relative_to_time_of_lookup() {
 }
 
 /// Reads five records and saves the next offset. Then a crash loses the last record, and three new records are sent.
-fn with_lost_record() -> (Store, Broker, (TopicPartition, OffsetAndMetadata)) {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().on_corruption(OnCorruption::Truncate));
+fn with_lost_record() -> (TestDir, Broker, (TopicPartition, OffsetAndMetadata)) {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().on_corruption(OnCorruption::Truncate));
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
     send_each(&broker, ["a", "b", "c", "d", "e"]);
     let mut consumer = assigned(&broker, AutoOffsetReset::Earliest);
@@ -182,19 +182,19 @@ fn truncation_without_reset_policy_returns_log_truncation() {
     let (_store, broker, (partition, next)) = with_lost_record();
     let mut consumer = assigned(&broker, AutoOffsetReset::None);
     consumer.seek(&partition, next).unwrap();
-    let gone = ErrorKind::LogTruncation { requested: 5, leader_epoch: 0, diverges_at: Some(4) };
+    let truncation = ErrorKind::LogTruncation { requested: 5, leader_epoch: 0, diverges_at: Some(4) };
     for _ in 0..2 {
-        assert_eq!(consumer.poll(Duration::ZERO).unwrap_err().kind(), &gone);
+        assert_eq!(consumer.poll(Duration::ZERO).unwrap_err().kind(), &truncation);
     }
-    assert_eq!(consumer.position(&partition).unwrap_err().kind(), &gone);
+    assert_eq!(consumer.position(&partition).unwrap_err().kind(), &truncation);
     consumer.seek(&partition, 4).unwrap();
     assert_eq!(offsets(&mut consumer), [4, 5, 6]);
 }
 
 #[test]
 fn unknown_leader_epoch_is_treated_as_missing_position() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b"]);
     let foreign = OffsetAndMetadata::new(1).with_leader_epoch(17);
     let [mut earliest, mut none] = POLICIES.map(|policy| assigned(&broker, policy));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, ErrorKind, Offset, OffsetAndMetadata, Result};
 
-use crate::support::{HOUR, Store, consumer, fast, poll_values, send_each, tp};
+use crate::support::{HOUR, TestDir, consumer, no_fsync, poll_values, send_each, tp};
 
 #[track_caller]
 fn assert_woken<T: std::fmt::Debug>(outcome: Result<T>) {
@@ -14,8 +14,8 @@ fn assert_woken<T: std::fmt::Debug>(outcome: Result<T>) {
 
 #[test]
 fn wakeup_interrupts_blocked_poll_once() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
     consumer.poll(Duration::ZERO).unwrap();
@@ -31,8 +31,8 @@ fn wakeup_interrupts_blocked_poll_once() {
 /// Two wake-ups with no call in progress interrupt only the next call.
 #[test]
 fn pending_wakeup_interrupts_next_poll_without_losing_records() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b"]);
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
@@ -45,8 +45,8 @@ fn pending_wakeup_interrupts_next_poll_without_losing_records() {
 
 #[test]
 fn wakeup_interrupts_only_calls_that_need_a_lookup() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest);
     let mut consumer = broker.consumer(config).unwrap();
     consumer.assign(&[tp(0)]).unwrap();
@@ -73,8 +73,8 @@ fn wakeup_interrupts_only_calls_that_need_a_lookup() {
 /// Kafka's consumers also send the commit before they check for a wake-up.
 #[test]
 fn commit_interrupted_by_wakeup_still_takes_effect() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b"]);
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
@@ -83,18 +83,18 @@ fn commit_interrupted_by_wakeup_still_takes_effect() {
     assert_woken(member.commit_sync());
     member.close().unwrap();
     assert_eq!(committed(&broker, "g"), Some(2));
-    let mut alone = consumer(&broker, "alone");
-    alone.waker().wake();
-    assert_woken(alone.commit_sync_offsets(&[(tp(0), OffsetAndMetadata::new(1))]));
-    alone.close().unwrap();
+    let mut non_member = consumer(&broker, "alone");
+    non_member.waker().wake();
+    assert_woken(non_member.commit_sync_offsets(&[(tp(0), OffsetAndMetadata::new(1))]));
+    non_member.close().unwrap();
     assert_eq!(committed(&broker, "alone"), Some(1));
 }
 
 /// If the commit returned `Wakeup`, an application that is shutting down would assume that it took effect.
 #[test]
 fn commit_error_takes_precedence_over_wakeup() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
     member.poll(Duration::ZERO).unwrap();
@@ -107,8 +107,8 @@ fn commit_error_takes_precedence_over_wakeup() {
 
 #[test]
 fn wakeup_does_not_interrupt_close() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b"]);
     let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let mut member = broker.consumer(config).unwrap();

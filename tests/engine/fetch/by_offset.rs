@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use thalweg::{ErrorKind, FetchOptions, Offset, Partition, ProducerConfig, ProducerRecord, TopicConfig};
 
-use crate::support::{Store, all_values, fast, send_each, tp};
+use crate::support::{TestDir, all_values, no_fsync, send_each, tp};
 
 /// A value whose single-record batch has 100 bytes.
 const VALUE: [u8; 32] = [7; 32];
 
-fn partition_with_batches(store: &Store, count: usize, config: TopicConfig) -> (thalweg::Broker, Arc<Partition>) {
+fn partition_with_batches(store: &TestDir, count: usize, config: TopicConfig) -> (thalweg::Broker, Arc<Partition>) {
     let broker = store.open_with_topic(1, config);
     send_each(&broker, (0..count).map(|_| VALUE));
     let partition = broker.partition(&tp(0)).unwrap();
@@ -24,8 +24,8 @@ fn fetch(partition: &Partition, offset: i64, max_bytes: usize) -> (usize, i64) {
 
 #[test]
 fn fetch_returns_whole_batches_within_limit_and_at_least_one() {
-    let store = Store::new();
-    let (_broker, partition) = partition_with_batches(&store, 10, fast());
+    let store = TestDir::new();
+    let (_broker, partition) = partition_with_batches(&store, 10, no_fsync());
     let size = fetch(&partition, 0, 0).0;
     for (limit, batches) in [(0, 1), (1, 1), (size - 1, 1), (size, 1), (2 * size - 1, 1), (2 * size, 2), (10_000, 10)] {
         assert_eq!(fetch(&partition, 0, limit), (batches * size, batches as i64), "limit {limit}");
@@ -36,10 +36,10 @@ fn fetch_returns_whole_batches_within_limit_and_at_least_one() {
 
 #[test]
 fn fetch_continues_across_segments() {
-    let store = Store::new();
+    let store = TestDir::new();
     for max_bytes in [1, 150, 1000, 5000, 1 << 20] {
-        let store = if max_bytes == 1 { &store } else { &Store::new() };
-        let (broker, partition) = partition_with_batches(store, 50, fast().internal_segment_bytes(1000));
+        let store = if max_bytes == 1 { &store } else { &TestDir::new() };
+        let (broker, partition) = partition_with_batches(store, 50, no_fsync().internal_segment_bytes(1000));
         let segments = std::fs::read_dir(store.dir.path().join("t-0")).unwrap();
         let segments =
             segments.filter(|entry| entry.as_ref().unwrap().path().extension().is_some_and(|ext| ext == "log"));
@@ -58,8 +58,8 @@ fn fetch_continues_across_segments() {
 
 #[test]
 fn out_of_range_error_reports_log_bounds() {
-    let store = Store::new();
-    let (_broker, partition) = partition_with_batches(&store, 3, fast());
+    let store = TestDir::new();
+    let (_broker, partition) = partition_with_batches(&store, 3, no_fsync());
     for requested in [4, i64::MAX, -1, i64::MIN] {
         let error = partition.fetch(requested, &FetchOptions::new()).unwrap_err();
         let expected = ErrorKind::OffsetOutOfRange { requested, log_start: 0, high_watermark: 3, log_end: 3 };
@@ -70,8 +70,8 @@ fn out_of_range_error_reports_log_bounds() {
 
 #[test]
 fn fetch_inside_batch_skips_records_below_offset() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = crate::support::producer(&broker);
     for number in 0..10u8 {
         producer.send(ProducerRecord::new("t", &[number])).unwrap().detach();
@@ -89,8 +89,8 @@ fn fetch_inside_batch_skips_records_below_offset() {
 
 #[test]
 fn fetched_records_outlive_broker() {
-    let store = Store::new();
-    let (broker, partition) = partition_with_batches(&store, 3, fast());
+    let store = TestDir::new();
+    let (broker, partition) = partition_with_batches(&store, 3, no_fsync());
     let fetched = partition.fetch(0, &FetchOptions::new()).unwrap();
     let records = fetched.decode(true).unwrap();
     let kept = records.share(records.iter().nth(1).unwrap().value().unwrap()).unwrap();
@@ -104,8 +104,8 @@ fn fetched_records_outlive_broker() {
 
 #[test]
 fn records_share_returns_none_for_foreign_bytes() {
-    let store = Store::new();
-    let (_broker, partition) = partition_with_batches(&store, 1, fast());
+    let store = TestDir::new();
+    let (_broker, partition) = partition_with_batches(&store, 1, no_fsync());
     let records = partition.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
     assert_eq!(records.share(&VALUE), None);
 }
@@ -114,8 +114,8 @@ fn records_share_returns_none_for_foreign_bytes() {
 #[test]
 fn single_batch_fetch_finds_right_batch_among_mixed_sizes() {
     let sizes = |number: usize| [10_000, 10, 10, 5000, 3000, 20_000, 10, 9000][number * number / 3 % 8];
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(256 << 10));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(256 << 10));
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(60))).unwrap();
     let mut bases = Vec::new();
     for number in 0..200 {

@@ -52,21 +52,21 @@ fn logs(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Mutates one batch of the segment at `path`, and recomputes its checksum three times out of four.
-fn change(path: &Path, rng: &mut Rng) {
+fn mutate_batch(path: &Path, rng: &mut Rng) {
     let mut content = std::fs::read(path).unwrap();
-    let (mut at, mut places) = (0, Vec::new());
+    let (mut at, mut positions) = (0, Vec::new());
     while at + 61 <= content.len() {
         let size = 12 + i32::from_be_bytes(content[at + 8..at + 12].try_into().unwrap()) as usize;
         if size < 61 || content.len() < at + size {
             break;
         }
-        places.push((at, size));
+        positions.push((at, size));
         at += size;
     }
-    if places.is_empty() {
+    if positions.is_empty() {
         return;
     }
-    let (at, size) = places[rng.below(places.len())];
+    let (at, size) = positions[rng.below(positions.len())];
     // Offset errors mask all other errors, so `THALWEG_TEST_KEEP_OFFSETS` turns offset mutations off.
     let is_last = content.len() <= at + size || std::env::var("THALWEG_TEST_KEEP_OFFSETS").is_ok();
     match rng.below(7) {
@@ -87,9 +87,9 @@ fn change(path: &Path, rng: &mut Rng) {
     std::fs::write(path, content).unwrap();
 }
 
-type Seen = (Vec<String>, Option<String>);
+type ReadOutcome = (Vec<String>, Option<String>);
 
-fn read(partition: &Partition, mut offset: Offset, options: &FetchOptions, lent: bool) -> Seen {
+fn read(partition: &Partition, mut offset: Offset, options: &FetchOptions, borrowed: bool) -> ReadOutcome {
     let mut seen = Vec::new();
     loop {
         let fetched = match partition.fetch(offset, options) {
@@ -98,7 +98,7 @@ fn read(partition: &Partition, mut offset: Offset, options: &FetchOptions, lent:
             Err(error) => return (seen, Some(format!("{:?}", std::mem::discriminant(error.kind())))),
         };
         _ = fetched.aborted_transactions().count();
-        let next = if lent {
+        let next = if borrowed {
             let mut batches = fetched.batches(true);
             loop {
                 match batches.next_batch() {
@@ -122,18 +122,18 @@ fn read(partition: &Partition, mut offset: Offset, options: &FetchOptions, lent:
     }
 }
 
-fn look(partition: &Partition, what: &str) -> Vec<Seen> {
+fn read_in_every_mode(partition: &Partition, what: &str) -> Vec<ReadOutcome> {
     let (Ok(start), Ok(end)) = (partition.log_start(), partition.log_end()) else { return Vec::new() };
     let mut all = Vec::new();
     for level in [IsolationLevel::ReadUncommitted, IsolationLevel::ReadCommitted] {
         for max_bytes in [0, 1 << 20] {
             let options = FetchOptions::new().isolation_level(level).max_bytes(max_bytes);
             for offset in (start..=end).step_by(1 + (end - start) as usize / 5) {
-                let (decoded, lent) =
+                let (decoded, borrowed) =
                     (read(partition, offset, &options, false), read(partition, offset, &options, true));
-                assert_eq!(decoded.1, lent.1, "{what} at {offset} {options:?}");
-                assert!(lent.0.starts_with(&decoded.0), "{what} at {offset} {options:?}");
-                assert!(lent.1.is_some() || lent.0 == decoded.0, "{what} at {offset}");
+                assert_eq!(decoded.1, borrowed.1, "{what} at {offset} {options:?}");
+                assert!(borrowed.0.starts_with(&decoded.0), "{what} at {offset} {options:?}");
+                assert!(borrowed.1.is_some() || borrowed.0 == decoded.0, "{what} at {offset}");
                 all.push(decoded);
             }
         }
@@ -153,7 +153,7 @@ fn reads_of_mutated_kafka_logs_terminate_and_agree() {
             for topic in TOPICS {
                 let logs = logs(&dir.path().join(topic));
                 for _ in 0..rng.below(3) {
-                    change(&logs[rng.below(logs.len())], &mut rng);
+                    mutate_batch(&logs[rng.below(logs.len())], &mut rng);
                 }
                 if rng.below(8) == 0 {
                     let log = &logs[rng.below(logs.len())];
@@ -173,11 +173,11 @@ fn reads_of_mutated_kafka_logs_terminate_and_agree() {
                     let Ok(partition) = broker.partition(&TopicPartition::new(&topic[..topic.len() - 2], 0)) else {
                         continue;
                     };
-                    let own = look(&partition, &format!("{what} {topic}"));
+                    let own = read_in_every_mode(&partition, &format!("{what} {topic}"));
                     if let Ok(reader) = ReadOnlyBroker::open_with(dir.path(), config())
                         && let Ok(partition) = reader.partition(partition.name())
                     {
-                        look(&partition, &format!("{what} {topic} read only"));
+                        read_in_every_mode(&partition, &format!("{what} {topic} read only"));
                     }
                     all.push(own);
                 }
@@ -217,7 +217,7 @@ fn batch_overlapping_next_segment_fails_decode_and_batches_alike() {
     std::fs::write(&path, content).unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     let partition = broker.partition(&TopicPartition::new("compacted", 0)).unwrap();
-    look(&partition, "the overlap");
+    read_in_every_mode(&partition, "the overlap");
 }
 
 /// The checksum does not cover the base offset. One flipped bit raises it, so the following batches seem to start below

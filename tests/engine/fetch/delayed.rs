@@ -8,17 +8,17 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Fault, OperationKind};
 use thalweg::{BrokerConfig, Error, ErrorKind, FetchOptions, Fetched, Partition, TopicConfig};
 
-use crate::support::{Simulated, Store, Wakes, block_on, fast, parked, ready, send_batch, tp};
+use crate::support::{SimulatedBroker, TestDir, WakeCounter, block_on, no_fsync, pending_fetch, ready, send_batch, tp};
 
-const FOR_EVER: Duration = Duration::MAX;
+const FOREVER: Duration = Duration::MAX;
 
 /// Creates a topic whose records are visible immediately. If `many` is set, each 1000-byte batch gets its own segment.
-fn with_segments(many: bool) -> (Simulated, Arc<Partition>) {
-    with(fast().internal_segment_bytes(if many { 1500 } else { 1 << 20 }))
+fn with_segments(many: bool) -> (SimulatedBroker, Arc<Partition>) {
+    with_topic(no_fsync().internal_segment_bytes(if many { 1500 } else { 1 << 20 }))
 }
 
-fn with(topic: TopicConfig) -> (Simulated, Arc<Partition>) {
-    let simulated = Simulated::with_topic(1, topic);
+fn with_topic(topic: TopicConfig) -> (SimulatedBroker, Arc<Partition>) {
+    let simulated = SimulatedBroker::with_topic(1, topic);
     let partition = simulated.broker.partition(&tp(0)).unwrap();
     (simulated, partition)
 }
@@ -41,8 +41,8 @@ fn unknown() -> ErrorKind {
 #[test]
 fn fetch_completes_on_first_poll_unless_it_must_wait() {
     let (simulated, partition) = with_segments(false);
-    let poll = |offset, options: FetchOptions| Wakes::new().poll(&mut partition.fetch_async(offset, &options));
-    let waiting = || FetchOptions::new().max_wait(FOR_EVER);
+    let poll = |offset, options: FetchOptions| WakeCounter::new().poll(&mut partition.fetch_async(offset, &options));
+    let waiting = || FetchOptions::new().max_wait(FOREVER);
     assert_bytes(poll(0, FetchOptions::new()), 0);
     assert_bytes(poll(0, at_least(usize::MAX)), 0);
     assert_bytes(poll(0, waiting().min_bytes(0)), 0);
@@ -69,7 +69,7 @@ fn waiting_fetch_fails_when_topic_is_deleted() {
         for _ in 0..found {
             send_batch(&simulated.broker, 0, 1000);
         }
-        let (mut future, wakes) = parked(&partition, 0, at_least(5000));
+        let (mut future, wakes) = pending_fetch(&partition, 0, at_least(5000));
         simulated.broker.delete_topic("t").unwrap();
         assert_eq!(wakes.count(), 1);
         assert_eq!(ready(wakes.poll(&mut future)).unwrap_err().kind(), &unknown(), "with {found} batches");
@@ -84,7 +84,7 @@ fn waiting_fetch_completes_when_broker_closes() {
         for _ in 0..found {
             send_batch(&simulated.broker, 0, 1000);
         }
-        let (mut future, wakes) = parked(&partition, 0, at_least(5000));
+        let (mut future, wakes) = pending_fetch(&partition, 0, at_least(5000));
         simulated.broker.close().unwrap();
         assert_eq!(wakes.count(), 1);
         let outcome = ready(wakes.poll(&mut future));
@@ -93,7 +93,7 @@ fn waiting_fetch_completes_when_broker_closes() {
             _ => assert_eq!(outcome.unwrap().len(), 1000),
         }
         // A new fetch fails instead of waiting.
-        let outcome = partition.fetch(10 * found, &at_least(1).max_wait(FOR_EVER));
+        let outcome = partition.fetch(10 * found, &at_least(1).max_wait(FOREVER));
         assert_eq!(outcome.unwrap_err().kind(), &ErrorKind::Closed);
         // A fetch without a wait still returns data.
         assert_eq!(partition.fetch(0, &at_least(5000)).unwrap().len() as i64, 1000 * found);
@@ -103,16 +103,16 @@ fn waiting_fetch_completes_when_broker_closes() {
 #[test]
 fn waiting_fetch_completes_when_log_fails() {
     for found in [0, 1] {
-        let (simulated, partition) = with(TopicConfig::new());
+        let (simulated, partition) = with_topic(TopicConfig::new());
         for _ in 0..found {
             send_batch(&simulated.broker, 0, 1000);
         }
-        simulated.show();
-        let (mut future, wakes) = parked(&partition, 0, at_least(5000));
+        simulated.sync_all();
+        let (mut future, wakes) = pending_fetch(&partition, 0, at_least(5000));
         send_batch(&simulated.broker, 0, 1000);
         assert_eq!(wakes.count(), 0);
         simulated.disk.fail(Fault::of(OperationKind::Sync).for_ever());
-        simulated.show();
+        simulated.sync_all();
         assert_eq!(wakes.count(), 1);
         let outcome = ready(wakes.poll(&mut future));
         let is_failure = |error: &Error| matches!(error.kind(), ErrorKind::Storage { .. });
@@ -120,7 +120,7 @@ fn waiting_fetch_completes_when_log_fails() {
             0 => assert!(is_failure(outcome.as_ref().unwrap_err()), "{outcome:?}"),
             _ => assert_eq!(outcome.unwrap().len(), 1000),
         }
-        let error = partition.fetch(10 * found, &at_least(1).max_wait(FOR_EVER)).unwrap_err();
+        let error = partition.fetch(10 * found, &at_least(1).max_wait(FOREVER)).unwrap_err();
         assert!(is_failure(&error), "{error}");
         assert_eq!(partition.fetch(0, &at_least(5000)).unwrap().len() as i64, 1000 * found);
     }
@@ -129,13 +129,13 @@ fn waiting_fetch_completes_when_log_fails() {
 #[test]
 fn fetch_above_high_watermark_waits_until_its_offset_is_visible() {
     for segment_bytes in [1 << 20, 1500] {
-        let (simulated, partition) = with(TopicConfig::new().internal_segment_bytes(segment_bytes));
+        let (simulated, partition) = with_topic(TopicConfig::new().internal_segment_bytes(segment_bytes));
         send_batch(&simulated.broker, 0, 1000);
-        simulated.show();
+        simulated.sync_all();
         send_batch(&simulated.broker, 0, 1000);
         assert_eq!((partition.high_watermark().unwrap(), partition.log_end().unwrap()), (10, 20));
-        let mut readers: Vec<_> = (10..=20).map(|offset| parked(&partition, offset, at_least(1))).collect();
-        simulated.show();
+        let mut readers: Vec<_> = (10..=20).map(|offset| pending_fetch(&partition, offset, at_least(1))).collect();
+        simulated.sync_all();
         let (mut at_the_end, wakes_at_the_end) = readers.pop().unwrap();
         for ((mut future, wakes), offset) in readers.into_iter().zip(10..) {
             assert_eq!(wakes.count(), 1, "{offset}");
@@ -146,7 +146,7 @@ fn fetch_above_high_watermark_waits_until_its_offset_is_visible() {
         assert!(wakes_at_the_end.poll(&mut at_the_end).is_pending());
         send_batch(&simulated.broker, 0, 1000);
         assert_eq!(wakes_at_the_end.count(), 0, "the batch is not durable yet");
-        simulated.show();
+        simulated.sync_all();
         assert_eq!(wakes_at_the_end.count(), 1);
         assert_bytes(wakes_at_the_end.poll(&mut at_the_end), 1000);
     }
@@ -165,11 +165,11 @@ fn waiting_fetch_is_woken_once_when_min_bytes_is_reached() {
         send_batch(&simulated.broker, 0, 1000);
         let first = offset / 10 * 1000; // the whole first batch counts, even if the offset is inside it
         let from_offset = |count: usize| count * 1000 - first;
-        let options = at_least(min_bytes).max_wait(FOR_EVER);
-        let (mut future, wakes) = (partition.fetch_async(offset as i64, &options), Wakes::new());
+        let options = at_least(min_bytes).max_wait(FOREVER);
+        let (mut future, wakes) = (partition.fetch_async(offset as i64, &options), WakeCounter::new());
         let mut count = 2;
-        let is_enough_at_once = min_bytes <= from_offset(2);
-        if !is_enough_at_once {
+        let is_satisfied = min_bytes <= from_offset(2);
+        if !is_satisfied {
             assert!(wakes.poll(&mut future).is_pending());
             while from_offset(count) < min_bytes {
                 assert_eq!(wakes.count(), 0, "{min_bytes} from {offset}, {count} batches");
@@ -188,7 +188,7 @@ fn waiting_fetch_is_woken_once_when_min_bytes_is_reached() {
 #[test]
 fn spurious_polls_do_not_lose_wakeup() {
     let (simulated, partition) = with_segments(true);
-    let (mut future, wakes) = parked(&partition, 0, at_least(3000));
+    let (mut future, wakes) = pending_fetch(&partition, 0, at_least(3000));
     for _ in 0..2 {
         send_batch(&simulated.broker, 0, 1000);
         assert!(wakes.poll(&mut future).is_pending());
@@ -203,7 +203,7 @@ fn spurious_polls_do_not_lose_wakeup() {
 fn bytes_beyond_partition_limit_do_not_count_toward_min_bytes() {
     let (simulated, partition) = with_segments(false);
     let options = at_least(3000).max_partition_bytes(1500).max_wait(Duration::from_millis(500));
-    let (mut future, wakes) = (partition.fetch_async(0, &options), Wakes::new());
+    let (mut future, wakes) = (partition.fetch_async(0, &options), WakeCounter::new());
     for _ in 0..5 {
         assert!(wakes.poll(&mut future).is_pending());
         send_batch(&simulated.broker, 0, 1000);
@@ -213,7 +213,7 @@ fn bytes_beyond_partition_limit_do_not_count_toward_min_bytes() {
         send_batch(&simulated.broker, 0, 1000);
     }
     assert_eq!(wakes.count(), before, "appends beyond the limit must not wake the task");
-    simulated.pass(Duration::from_secs(1));
+    simulated.advance(Duration::from_secs(1));
     assert_eq!(wakes.count(), before + 1);
     assert_bytes(wakes.poll(&mut future), 1000);
 }
@@ -222,7 +222,7 @@ fn bytes_beyond_partition_limit_do_not_count_toward_min_bytes() {
 #[test]
 fn batch_exceeding_max_bytes_completes_waiting_fetch() {
     let (simulated, partition) = with_segments(false);
-    let (mut future, wakes) = parked(&partition, 0, at_least(1400).max_bytes(1500));
+    let (mut future, wakes) = pending_fetch(&partition, 0, at_least(1400).max_bytes(1500));
     send_batch(&simulated.broker, 0, 1000);
     assert!(wakes.poll(&mut future).is_pending());
     send_batch(&simulated.broker, 0, 1000);
@@ -234,23 +234,23 @@ fn batch_exceeding_max_bytes_completes_waiting_fetch() {
 #[test]
 fn segment_roll_alone_wakes_no_fetch() {
     let age = Duration::from_secs(60);
-    let (simulated, partition) = with(fast().segment_roll_timer(true).segment_age(age));
+    let (simulated, partition) = with_topic(no_fsync().segment_roll_timer(true).segment_age(age));
     send_batch(&simulated.broker, 0, 1000);
-    let (mut future, wakes) = parked(&partition, 10, at_least(1));
+    let (mut future, wakes) = pending_fetch(&partition, 10, at_least(1));
     simulated.disk.clock().advance(10 * age);
     let before = simulated.broker.stats().segments;
     Background::of(&simulated.broker).tick();
-    simulated.show();
+    simulated.sync_all();
     assert_eq!(simulated.broker.stats().segments, before + 1, "the segment should have rolled");
     assert_eq!(wakes.count(), 0);
     assert!(wakes.poll(&mut future).is_pending());
-    let (mut begun_behind, wakes_behind) = parked(&partition, 10, at_least(1500));
+    let (mut after_roll, wakes_after_roll) = pending_fetch(&partition, 10, at_least(1500));
     send_batch(&simulated.broker, 0, 1000);
-    assert_eq!((wakes.count(), wakes_behind.count()), (1, 0));
+    assert_eq!((wakes.count(), wakes_after_roll.count()), (1, 0));
     assert_bytes(wakes.poll(&mut future), 1000);
     send_batch(&simulated.broker, 0, 1000);
-    assert_eq!(wakes_behind.count(), 1);
-    assert_bytes(wakes_behind.poll(&mut begun_behind), 2000);
+    assert_eq!(wakes_after_roll.count(), 1);
+    assert_bytes(wakes_after_roll.poll(&mut after_roll), 2000);
 }
 
 #[test]
@@ -260,9 +260,9 @@ fn waiting_fetch_fails_when_log_start_passes_its_offset() {
         for _ in 0..3 {
             send_batch(&simulated.broker, 0, 1000);
         }
-        let (mut below, wakes_below) = parked(&partition, 19, at_least(5000));
-        let (mut inside, wakes_inside) = parked(&partition, 25, at_least(2000));
-        let (mut at_the_end, wakes_at_the_end) = parked(&partition, 30, at_least(2000));
+        let (mut below, wakes_below) = pending_fetch(&partition, 19, at_least(5000));
+        let (mut inside, wakes_inside) = pending_fetch(&partition, 25, at_least(2000));
+        let (mut at_the_end, wakes_at_the_end) = pending_fetch(&partition, 30, at_least(2000));
         partition.delete_records(25).unwrap();
         assert_eq!(wakes_below.count(), 1);
         let kind = ErrorKind::OffsetOutOfRange { requested: 19, log_start: 25, high_watermark: 30, log_end: 30 };
@@ -289,8 +289,8 @@ fn waiting_fetch_fails_when_retention_deletes_its_offset() {
     for _ in 0..5 {
         send_batch(&simulated.broker, 0, 1000);
     }
-    let (mut future, wakes) = parked(&partition, 0, at_least(50_000));
-    let topic = fast().internal_segment_bytes(1500).retention(None).retention_bytes(Some(2000));
+    let (mut future, wakes) = pending_fetch(&partition, 0, at_least(50_000));
+    let topic = no_fsync().internal_segment_bytes(1500).retention(None).retention_bytes(Some(2000));
     simulated.broker.alter_topic("t", topic).unwrap();
     assert!(wakes.poll(&mut future).is_pending());
     assert!(simulated.broker.enforce_retention().unwrap() > 0);
@@ -303,16 +303,16 @@ fn fetch_returns_available_data_exactly_at_max_wait() {
     for (batches, bytes) in [(0, 0), (2, 2000)] {
         let (simulated, partition) = with_segments(true);
         let options = at_least(5000).max_wait(Duration::from_millis(500));
-        let (mut future, wakes) = (partition.fetch_async(0, &options), Wakes::new());
-        simulated.pass(Duration::from_secs(60)); // max_wait starts at the first poll
+        let (mut future, wakes) = (partition.fetch_async(0, &options), WakeCounter::new());
+        simulated.advance(Duration::from_secs(60)); // max_wait starts at the first poll
         assert!(wakes.poll(&mut future).is_pending());
         for _ in 0..batches {
             send_batch(&simulated.broker, 0, 1000);
         }
-        simulated.pass(Duration::from_millis(480));
+        simulated.advance(Duration::from_millis(480));
         assert_eq!(wakes.count(), 0);
         assert!(wakes.poll(&mut future).is_pending());
-        simulated.pass(Duration::from_millis(20));
+        simulated.advance(Duration::from_millis(20));
         assert_eq!(wakes.count(), 1);
         assert_bytes(wakes.poll(&mut future), bytes);
     }
@@ -322,16 +322,16 @@ fn fetch_returns_available_data_exactly_at_max_wait() {
 fn retrying_fetch_does_not_restart_max_wait() {
     let (simulated, partition) = with_segments(true);
     let options = at_least(5000).max_wait(Duration::from_millis(500));
-    let (mut future, wakes) = (partition.fetch_async(0, &options), Wakes::new());
+    let (mut future, wakes) = (partition.fetch_async(0, &options), WakeCounter::new());
     assert!(wakes.poll(&mut future).is_pending());
     for round in 1..=4 {
         send_batch(&simulated.broker, 0, 1000);
-        simulated.pass(Duration::from_millis(110));
+        simulated.advance(Duration::from_millis(110));
         partition.delete_records(0).unwrap(); // wakes all waiting fetches
         assert_eq!(wakes.count(), round);
         assert!(wakes.poll(&mut future).is_pending());
     }
-    simulated.pass(Duration::from_millis(70)); // 500 ms in total
+    simulated.advance(Duration::from_millis(70)); // 500 ms in total
     assert_eq!(wakes.count(), 5);
     assert_bytes(wakes.poll(&mut future), 4000);
 }
@@ -341,19 +341,19 @@ fn dropped_fetch_unregisters_and_releases_its_references() {
     let (simulated, partition) = with_segments(true);
     let handles = Arc::strong_count(&partition);
     for _ in 0..100 {
-        let (future, wakes) = parked(&partition, 0, at_least(1));
+        let (future, wakes) = pending_fetch(&partition, 0, at_least(1));
         assert!(Arc::strong_count(&wakes) > 1 && Arc::strong_count(&partition) > handles);
         drop(future);
         assert_eq!((Arc::strong_count(&wakes), Arc::strong_count(&partition)), (1, handles));
     }
-    let (dropped, wakes_dropped) = parked(&partition, 0, at_least(1));
-    let (mut kept, wakes_kept) = parked(&partition, 0, at_least(1));
+    let (dropped, wakes_dropped) = pending_fetch(&partition, 0, at_least(1));
+    let (mut kept, wakes_kept) = pending_fetch(&partition, 0, at_least(1));
     drop(dropped);
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!((wakes_dropped.count(), wakes_kept.count()), (0, 1));
     assert_bytes(wakes_kept.poll(&mut kept), 1000);
     // A future that was never polled registers nothing.
-    drop(partition.fetch_async(20, &at_least(1).max_wait(FOR_EVER)));
+    drop(partition.fetch_async(20, &at_least(1).max_wait(FOREVER)));
     drop(kept);
     assert_eq!(Arc::strong_count(&partition), handles);
 }
@@ -361,8 +361,8 @@ fn dropped_fetch_unregisters_and_releases_its_references() {
 #[test]
 fn fetch_wakes_most_recent_waker() {
     let (simulated, partition) = with_segments(false);
-    let (mut future, first) = parked(&partition, 0, at_least(1));
-    let second = Wakes::new();
+    let (mut future, first) = pending_fetch(&partition, 0, at_least(1));
+    let second = WakeCounter::new();
     assert!(second.poll(&mut future).is_pending());
     assert_eq!(Arc::strong_count(&first), 1, "the first waker should have been released");
     send_batch(&simulated.broker, 0, 1000);
@@ -374,9 +374,9 @@ fn fetch_wakes_most_recent_waker() {
 #[test]
 fn append_before_first_poll_is_returned() {
     let (simulated, partition) = with_segments(false);
-    let mut future = partition.fetch_async(0, &at_least(1).max_wait(FOR_EVER));
+    let mut future = partition.fetch_async(0, &at_least(1).max_wait(FOREVER));
     send_batch(&simulated.broker, 0, 1000);
-    let wakes = Wakes::new();
+    let wakes = WakeCounter::new();
     assert_bytes(wakes.poll(&mut future), 1000);
     assert_eq!(wakes.count(), 0);
 }
@@ -387,9 +387,9 @@ fn append_before_first_poll_is_returned() {
 fn no_fetch_wakeup_is_lost_under_load() {
     const WRITERS: usize = 3;
     const BATCHES: usize = 400;
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new());
-    broker.create_topic("t", 1, fast().internal_segment_bytes(20_000).retention(None)).unwrap();
+    broker.create_topic("t", 1, no_fsync().internal_segment_bytes(20_000).retention(None)).unwrap();
     let partition = broker.partition(&tp(0)).unwrap();
     let total = WRITERS * BATCHES * 200;
     let read_all = |min_bytes: usize, fetch: &dyn Fn(i64, &FetchOptions) -> thalweg::Result<Fetched>| {
@@ -429,24 +429,24 @@ fn send_small(broker: &thalweg::Broker) {
 
 #[test]
 fn blocking_fetch_completes_on_append_deletion_and_close() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let partition = broker.partition(&tp(0)).unwrap();
     let in_thread = |offset, min_bytes| {
         let partition = Arc::clone(&partition);
-        thread::spawn(move || partition.fetch(offset, &at_least(min_bytes).max_wait(FOR_EVER)))
+        thread::spawn(move || partition.fetch(offset, &at_least(min_bytes).max_wait(FOREVER)))
     };
     // The results are the same whether or not the thread is already waiting.
     let records = in_thread(0, 400);
     send_small(&broker);
     send_small(&broker);
     assert_eq!(records.join().unwrap().unwrap().len(), 400);
-    let behind = in_thread(1, 400);
+    let below_start = in_thread(1, 400);
     partition.delete_records(2).unwrap();
-    assert!(matches!(behind.join().unwrap().unwrap_err().kind(), ErrorKind::OffsetOutOfRange { .. }));
-    broker.create_topic("other", 1, fast()).unwrap();
+    assert!(matches!(below_start.join().unwrap().unwrap_err().kind(), ErrorKind::OffsetOutOfRange { .. }));
+    broker.create_topic("other", 1, no_fsync()).unwrap();
     let other = broker.partition(&thalweg::TopicPartition::new("other", 0)).unwrap();
-    let closed = thread::spawn(move || other.fetch(0, &at_least(1).max_wait(FOR_EVER)));
+    let closed = thread::spawn(move || other.fetch(0, &at_least(1).max_wait(FOREVER)));
     let deleted = in_thread(2, 1);
     broker.delete_topic("t").unwrap();
     assert_eq!(deleted.join().unwrap().unwrap_err().kind(), &unknown());
@@ -462,7 +462,7 @@ fn append_wakes_exactly_the_satisfied_fetches() {
     let mut waiting: Vec<_> = (1..=50 * BATCHES)
         .map(|number| {
             let min_bytes = 20 * number; // each batch satisfies 50 fetches
-            let (future, wakes) = parked(&partition, 0, at_least(min_bytes));
+            let (future, wakes) = pending_fetch(&partition, 0, at_least(min_bytes));
             (min_bytes, future, wakes)
         })
         .collect();
@@ -480,11 +480,11 @@ fn append_wakes_exactly_the_satisfied_fetches() {
 /// Lowering the durability makes unsynced records visible.
 #[test]
 fn lowering_durability_wakes_fetches_for_unsynced_records() {
-    let (simulated, partition) = with(TopicConfig::new());
-    let (mut future, wakes) = parked(&partition, 0, at_least(1000));
+    let (simulated, partition) = with_topic(TopicConfig::new());
+    let (mut future, wakes) = pending_fetch(&partition, 0, at_least(1000));
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!((wakes.count(), partition.high_watermark().unwrap()), (0, 0));
-    simulated.broker.alter_topic("t", fast()).unwrap();
+    simulated.broker.alter_topic("t", no_fsync()).unwrap();
     assert_eq!(partition.high_watermark().unwrap(), 10);
     assert_eq!(wakes.count(), 1);
     assert_bytes(wakes.poll(&mut future), 1000);
@@ -492,20 +492,20 @@ fn lowering_durability_wakes_fetches_for_unsynced_records() {
 
 #[test]
 fn end_of_sealed_segment_completes_fetch_when_crossing_is_disabled() {
-    let simulated = Simulated::new(BrokerConfig::new().fetch_cross_segments(false));
-    simulated.broker.create_topic("t", 1, fast().internal_segment_bytes(2500)).unwrap();
+    let simulated = SimulatedBroker::new(BrokerConfig::new().fetch_cross_segments(false));
+    simulated.broker.create_topic("t", 1, no_fsync().internal_segment_bytes(2500)).unwrap();
     let partition = simulated.broker.partition(&tp(0)).unwrap();
     for _ in 0..3 {
         send_batch(&simulated.broker, 0, 1000);
     }
-    let options = at_least(3000).max_wait(FOR_EVER);
-    assert_bytes(Wakes::new().poll(&mut partition.fetch_async(0, &options)), 2000);
+    let options = at_least(3000).max_wait(FOREVER);
+    assert_bytes(WakeCounter::new().poll(&mut partition.fetch_async(0, &options)), 2000);
     // In the active segment the fetch waits, whether the next batch goes into that segment or a new one.
-    let (mut future, wakes) = parked(&partition, 20, at_least(2000));
+    let (mut future, wakes) = pending_fetch(&partition, 20, at_least(2000));
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!(wakes.count(), 1);
     assert_bytes(wakes.poll(&mut future), 2000);
-    let (mut future, wakes) = parked(&partition, 40, at_least(1000));
+    let (mut future, wakes) = pending_fetch(&partition, 40, at_least(1000));
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!(wakes.count(), 1);
     assert_bytes(wakes.poll(&mut future), 1000);

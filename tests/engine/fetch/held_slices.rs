@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use thalweg::{Broker, FetchOptions, Fetched, Partition, Records, TopicConfig};
 
-use crate::support::{Store, fast, send_batch, tp};
+use crate::support::{TestDir, no_fsync, send_batch, tp};
 
 /// Returns a configuration with two 1000-byte batches per segment.
 fn small() -> TopicConfig {
-    fast().internal_segment_bytes(2000).retention(None)
+    no_fsync().internal_segment_bytes(2000).retention(None)
 }
 
 /// Every kind of handle to fetched data, with copies of the bytes for comparison.
-struct Held {
+struct HeldData {
     fetched: Fetched,
     records: Records,
     slices: Vec<Bytes>,
@@ -23,7 +23,7 @@ struct Held {
     copies: Vec<Vec<u8>>,
 }
 
-impl Held {
+impl HeldData {
     fn new(partition: &Arc<Partition>) -> Self {
         let fetched = partition.fetch(0, &FetchOptions::new()).unwrap();
         let records = fetched.decode(true).unwrap();
@@ -31,7 +31,7 @@ impl Held {
         assert!(slices.len() > 2);
         let value = records.share(records.iter().nth(13).unwrap().value().unwrap()).unwrap();
         let copies = slices.iter().map(|slice| slice.to_vec()).collect();
-        Held { fetched, records, slices, value, copies }
+        HeldData { fetched, records, slices, value, copies }
     }
 
     fn check(&self) {
@@ -44,7 +44,7 @@ impl Held {
     }
 
     /// Drops the handles one by one, and asserts that the segments stay mapped until the last one is dropped.
-    fn release(self, store: &Store, broker: Option<&Broker>) {
+    fn release(self, store: &TestDir, broker: Option<&Broker>) {
         let pinned = || broker.map_or(1, |broker| broker.stats().pinned_bytes);
         self.check();
         drop(self.fetched);
@@ -64,33 +64,33 @@ impl Held {
 }
 
 /// Returns whether this process maps a deleted segment of `store`.
-fn maps_deleted(store: &Store) -> bool {
+fn maps_deleted(store: &TestDir) -> bool {
     let dir = store.dir.path().to_str().unwrap();
     let maps = fs::read_to_string("/proc/self/maps").unwrap();
     maps.lines().any(|line| line.contains(dir) && line.contains(".log") && line.ends_with("(deleted)"))
 }
 
-fn logs(store: &Store) -> usize {
+fn logs(store: &TestDir) -> usize {
     let Ok(files) = fs::read_dir(store.dir.path().join("t-0")) else { return 0 };
     files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|extension| extension == "log")).count()
 }
 
 /// Writes ten batches in five segments, and fetches all of them.
-fn held(store: &Store) -> (Broker, Arc<Partition>, Held) {
+fn held(store: &TestDir) -> (Broker, Arc<Partition>, HeldData) {
     let broker = store.open_with_topic(1, small());
     for _ in 0..10 {
         send_batch(&broker, 0, 1000);
     }
     let partition = broker.partition(&tp(0)).unwrap();
     assert_eq!(logs(store), 5);
-    let held = Held::new(&partition);
+    let held = HeldData::new(&partition);
     (broker, partition, held)
 }
 
 /// The control case for the other tests in this module.
 #[test]
 fn deleted_segments_are_unmapped_without_readers() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (_broker, partition, held) = held(&store);
     drop(held);
     assert!(!maps_deleted(&store));
@@ -100,7 +100,7 @@ fn deleted_segments_are_unmapped_without_readers() {
 
 #[test]
 fn slices_outlive_segment_roll() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, _, held) = held(&store);
     for _ in 0..20 {
         send_batch(&broker, 0, 1000);
@@ -111,7 +111,7 @@ fn slices_outlive_segment_roll() {
 
 #[test]
 fn slices_outlive_retention() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, _, held) = held(&store);
     broker.alter_topic("t", small().retention_bytes(Some(0))).unwrap();
     for _ in 0..2 {
@@ -124,7 +124,7 @@ fn slices_outlive_retention() {
 
 #[test]
 fn slices_outlive_deleted_records() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, partition, held) = held(&store);
     partition.delete_records(100).unwrap();
     assert_eq!(logs(&store), 1);
@@ -133,7 +133,7 @@ fn slices_outlive_deleted_records() {
 
 #[test]
 fn slices_outlive_topic_recreation() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, partition, held) = held(&store);
     broker.delete_topic("t").unwrap();
     drop(partition);
@@ -148,7 +148,7 @@ fn slices_outlive_topic_recreation() {
 
 #[test]
 fn slices_outlive_broker_restart_and_deletion() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, partition, held) = held(&store);
     broker.close().unwrap();
     held.check();
@@ -163,11 +163,11 @@ fn slices_outlive_broker_restart_and_deletion() {
 
 #[test]
 fn waiting_fetch_pins_no_segment() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, partition, held) = held(&store);
     drop(held);
     let options = FetchOptions::new().min_bytes(1 << 20).max_bytes(1 << 30).max_partition_bytes(1 << 30);
-    let (future, _) = crate::support::parked(&partition, 0, options);
+    let (future, _) = crate::support::pending_fetch(&partition, 0, options);
     partition.delete_records(100).unwrap();
     assert!(!maps_deleted(&store));
     assert_eq!(broker.stats().pinned_bytes, 0);
@@ -181,14 +181,14 @@ fn holds_segments() -> bool {
 
 #[test]
 fn stats_report_age_of_oldest_pin() {
-    let simulated = crate::support::Simulated::with_topic(1, small());
+    let simulated = crate::support::SimulatedBroker::with_topic(1, small());
     for _ in 0..4 {
         send_batch(&simulated.broker, 0, 1000);
     }
     let partition = simulated.broker.partition(&tp(0)).unwrap();
     let fetched = partition.fetch(0, &FetchOptions::new()).unwrap();
     partition.delete_records(20).unwrap();
-    simulated.pass(Duration::from_secs(60));
+    simulated.advance(Duration::from_secs(60));
     let stats = simulated.broker.stats();
     if !holds_segments() {
         assert_eq!((stats.pinned_bytes, stats.oldest_pin), (0, None));

@@ -15,7 +15,7 @@ use thalweg::{
     ProducerRecord, ReadMode, ReadOnlyBroker, TopicConfig, TopicPartition,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn dir() -> tempfile::TempDir {
     let memory = std::path::Path::new("/dev/shm");
@@ -41,9 +41,9 @@ fn wait(millis: u64) -> FetchOptions {
     FetchOptions::new().max_wait(Duration::from_millis(millis))
 }
 
-struct Counts(AtomicUsize);
+struct CountingWaker(AtomicUsize);
 
-impl Wake for Counts {
+impl Wake for CountingWaker {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
@@ -82,8 +82,8 @@ fn waiting_fetches_never_hang_while_topic_is_recreated() {
                                 }
                                 reads.fetch_add(1, Ordering::SeqCst);
                             } else {
-                                let answer = fetcher.fetch().pop().unwrap();
-                                match answer {
+                                let fetch_result = fetcher.fetch().pop().unwrap();
+                                match fetch_result {
                                     Ok(fetched) => {
                                         let records = fetched.decode(true).unwrap();
                                         fetcher.seek(records.partition(), records.next_offset()).unwrap();
@@ -117,7 +117,7 @@ fn waiting_fetches_never_hang_while_topic_is_recreated() {
             ended.store(true, Ordering::SeqCst);
             broker.delete_topic("t").unwrap();
             for _ in 0..8 {
-                if is_done.recv_timeout(PATIENCE).is_err() {
+                if is_done.recv_timeout(TIMEOUT).is_err() {
                     std::process::abort();
                 }
             }
@@ -183,7 +183,7 @@ fn read_only_fetch_follows_appends_rolls_and_deletions() {
         let reader = ReadOnlyBroker::open_with(dir.path(), BrokerConfig::new().read_mode(mode)).unwrap();
         let partition = reader.partition(&tp(0)).unwrap();
         let mut offset = 0;
-        let (told, is_told) = channel();
+        let (result_tx, result_rx) = channel();
         let thread = std::thread::spawn(move || {
             loop {
                 match partition.fetch(offset, &wait(3_600_000)) {
@@ -197,12 +197,12 @@ fn read_only_fetch_follows_appends_rolls_and_deletions() {
                         assert_eq!(count, records.len());
                         assert!(offset < records.next_offset());
                         offset = records.next_offset();
-                        told.send(Ok(offset)).unwrap();
+                        result_tx.send(Ok(offset)).unwrap();
                     }
                     Err(error) => match error.kind() {
                         ErrorKind::OffsetOutOfRange { log_start, .. } => offset = *log_start,
                         _ => {
-                            told.send(Err(error)).unwrap();
+                            result_tx.send(Err(error)).unwrap();
                             return;
                         }
                     },
@@ -210,7 +210,7 @@ fn read_only_fetch_follows_appends_rolls_and_deletions() {
             }
         });
         let reach = |target: Offset| loop {
-            let offset = is_told.recv_timeout(PATIENCE).expect("the fetch should return").unwrap();
+            let offset = result_rx.recv_timeout(TIMEOUT).expect("the fetch should return").unwrap();
             if target <= offset {
                 break;
             }
@@ -225,7 +225,7 @@ fn read_only_fetch_follows_appends_rolls_and_deletions() {
         send(&owner, 0, 2);
         reach(60);
         owner.delete_topic("t").unwrap();
-        let error = is_told.recv_timeout(PATIENCE).expect("the fetch should report the deleted topic").unwrap_err();
+        let error = result_rx.recv_timeout(TIMEOUT).expect("the fetch should report the deleted topic").unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{error:?}");
         thread.join().unwrap();
     }
@@ -241,18 +241,18 @@ fn read_only_fetch_fails_when_topic_is_recreated() {
         let reader = ReadOnlyBroker::open_with(dir.path(), BrokerConfig::new().read_mode(mode)).unwrap();
         let partition = reader.partition(&tp(0)).unwrap();
         assert_eq!(partition.fetch(0, &wait(0)).unwrap().decode(true).unwrap().len(), 3);
-        let (told, is_told) = channel();
+        let (result_tx, result_rx) = channel();
         let thread = std::thread::spawn(move || {
-            told.send(partition.fetch(3, &wait(3000)).map(|fetched| fetched.decode(true).unwrap().len())).unwrap();
+            result_tx.send(partition.fetch(3, &wait(3000)).map(|fetched| fetched.decode(true).unwrap().len())).unwrap();
         });
         std::thread::yield_now();
         owner.delete_topic("t").unwrap();
         owner.create_topic("t", 1, fast()).unwrap();
         send(&owner, 0, 5);
-        let answer = is_told.recv_timeout(PATIENCE).unwrap();
+        let fetch_result = result_rx.recv_timeout(TIMEOUT).unwrap();
         assert!(
-            matches!(&answer, Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })),
-            "{mode}: {answer:?}"
+            matches!(&fetch_result, Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })),
+            "{mode}: {fetch_result:?}"
         );
         thread.join().unwrap();
     }
@@ -266,7 +266,7 @@ fn append_wakes_only_its_waiters_among_thousands_of_partitions() {
     const COUNT: i32 = 2_000;
     broker.create_topic("t", COUNT, fast()).unwrap();
     let partitions: Vec<Arc<Partition>> = (0..COUNT).map(|number| broker.partition(&tp(number)).unwrap()).collect();
-    let counts = Arc::new(Counts(AtomicUsize::new(0)));
+    let counts = Arc::new(CountingWaker(AtomicUsize::new(0)));
     let waker = Waker::from(Arc::clone(&counts));
     let mut futures: Vec<_> = partitions.iter().map(|partition| partition.fetch_async(0, &wait(3_600_000))).collect();
     assert!(futures.iter_mut().all(|future| poll(future, &waker).is_pending()));
@@ -274,13 +274,13 @@ fn append_wakes_only_its_waiters_among_thousands_of_partitions() {
     for partition in &partitions {
         fetcher.add(Arc::clone(partition), 0).unwrap();
     }
-    let all = Arc::new(Counts(AtomicUsize::new(0)));
+    let all = Arc::new(CountingWaker(AtomicUsize::new(0)));
     let mut future = fetcher.fetch_async();
     assert!(poll(&mut future, &Waker::from(Arc::clone(&all))).is_pending());
     send(&broker, COUNT - 1, 1);
     assert_eq!((counts.0.load(Ordering::SeqCst), all.0.load(Ordering::SeqCst)), (1, 1));
-    let Poll::Ready(answers) = poll(&mut future, &waker) else { panic!("the fetch should be ready") };
-    assert_eq!(answers.len(), COUNT as usize);
+    let Poll::Ready(results) = poll(&mut future, &waker) else { panic!("the fetch should be ready") };
+    assert_eq!(results.len(), COUNT as usize);
     drop(future);
     for partition in &partitions {
         fetcher.seek(partition.name(), 0).unwrap();
@@ -334,7 +334,7 @@ fn delete_records_inside_batch_fails_only_waiting_fetches_below_log_start() {
     producer.flush().unwrap();
     let partition = broker.partition(&tp(0)).unwrap();
     let len = partition.fetch(0, &wait(0)).unwrap().len();
-    let counts = Arc::new(Counts(AtomicUsize::new(0)));
+    let counts = Arc::new(CountingWaker(AtomicUsize::new(0)));
     let waker = Waker::from(Arc::clone(&counts));
     let mut below = partition.fetch_async(4, &wait(3_600_000).min_bytes(len + 1));
     let mut at = partition.fetch_async(5, &wait(3_600_000).min_bytes(len + 1));

@@ -7,17 +7,17 @@ use thalweg::{
     TopicConfig,
 };
 
-use crate::support::{Simulated, Store, fast, tp};
+use crate::support::{SimulatedBroker, TestDir, no_fsync, tp};
 
 const START: Timestamp = 1_700_000_000_000;
 
 /// A model of the log: its start offset and the timestamp of every record.
-struct Twin {
+struct LogModel {
     log_start: Offset,
     timestamps: Vec<Timestamp>,
 }
 
-impl Twin {
+impl LogModel {
     fn records(&self) -> impl Iterator<Item = TimestampOffset> + '_ {
         let records = self
             .timestamps
@@ -38,16 +38,16 @@ impl Twin {
 
     fn check(&self, partition: &Partition) {
         let end = self.timestamps.len() as Offset;
-        let place = |offset| Some(TimestampOffset { timestamp: NO_TIMESTAMP, offset });
-        let answers = [
-            (OffsetSpec::Earliest, place(self.log_start)),
-            (OffsetSpec::EarliestLocal, place(self.log_start)),
-            (OffsetSpec::Latest, place(end)),
+        let at_offset = |offset| Some(TimestampOffset { timestamp: NO_TIMESTAMP, offset });
+        let cases = [
+            (OffsetSpec::Earliest, at_offset(self.log_start)),
+            (OffsetSpec::EarliestLocal, at_offset(self.log_start)),
+            (OffsetSpec::Latest, at_offset(end)),
             (OffsetSpec::LatestTiered, None),
             (OffsetSpec::EarliestPendingUpload, None),
             (OffsetSpec::MaxTimestamp, self.newest()),
         ];
-        for (spec, expected) in answers {
+        for (spec, expected) in cases {
             assert_eq!(partition.list_offset(spec).unwrap(), expected, "{spec:?}");
         }
         for timestamp in self.timestamps.iter().flat_map(|timestamp| [timestamp - 1, *timestamp, timestamp + 1]) {
@@ -67,43 +67,45 @@ proptest! {
         interval in prop_oneof![Just(0u64), Just(200), Just(4096)],
         delete in 0..100usize,
     ) {
-        let store = Store::new();
-        let broker = store.open_with_topic(1, fast().internal_segment_bytes(700).index_interval_bytes(interval).retention(None));
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(700).index_interval_bytes(interval).retention(None));
         let producer = broker.producer(ProducerConfig::new().batch_size(batch_size)).unwrap();
-        let mut twin = Twin { log_start: 0, timestamps: Vec::new() };
+        let mut model = LogModel { log_start: 0, timestamps: Vec::new() };
         for (number, (time, count)) in steps.into_iter().enumerate() {
             for _ in 0..count {
                 // Timestamps rise overall, but are locally out of order and sometimes equal.
                 let timestamp = START + number as i64 * 5 + time;
                 producer.send(ProducerRecord::new("t", &[7; 30]).timestamp(timestamp)).unwrap().detach();
-                twin.timestamps.push(timestamp);
+                model.timestamps.push(timestamp);
             }
         }
         producer.close().unwrap();
         let partition = broker.partition(&tp(0)).unwrap();
-        twin.check(&partition);
-        twin.log_start = partition.delete_records((delete * twin.timestamps.len() / 100) as Offset).unwrap();
-        twin.check(&partition);
+        model.check(&partition);
+        model.log_start = partition.delete_records((delete * model.timestamps.len() / 100) as Offset).unwrap();
+        model.check(&partition);
         drop(partition);
         broker.close().unwrap();
-        twin.check(&store.open().partition(&tp(0)).unwrap());
+        model.check(&store.open().partition(&tp(0)).unwrap());
     }
 }
 
 #[test]
 fn timestamp_lookup_in_empty_log_returns_none() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let partition = broker.partition(&tp(0)).unwrap();
-    Twin { log_start: 0, timestamps: Vec::new() }.check(&partition);
+    LogModel { log_start: 0, timestamps: Vec::new() }.check(&partition);
     assert_eq!(partition.list_offset(OffsetSpec::Timestamp(0)).unwrap(), None);
 }
 
 #[test]
 fn timestamp_lookup_skips_deleted_records_into_later_segment() {
-    let store = Store::new();
-    let broker = store
-        .open_with_topic(1, fast().internal_segment_bytes(1 << 20).segment_age(std::time::Duration::from_millis(50)));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(
+        1,
+        no_fsync().internal_segment_bytes(1 << 20).segment_age(std::time::Duration::from_millis(50)),
+    );
     let producer = broker.producer(ProducerConfig::new()).unwrap();
     // There are two segments. The first stays, but its record with the largest timestamp is deleted.
     for timestamp in [START + 40, START, START + 100, START + 45] {
@@ -133,8 +135,8 @@ fn found(partition: &Partition, spec: OffsetSpec) -> Option<(Timestamp, Offset)>
 /// The result is that record's offset, not the last offset of its batch (KAFKA-16310).
 #[test]
 fn max_timestamp_returns_first_record_with_largest_timestamp() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let partition = broker.partition(&tp(0)).unwrap();
     assert_eq!(found(&partition, OffsetSpec::MaxTimestamp), None);
     send_at(&broker, &[START, START + 7, START + 9, START + 9, START + 3]);
@@ -156,8 +158,8 @@ fn max_timestamp_returns_first_record_with_largest_timestamp() {
 /// The result carries that record's own timestamp, even if later records have earlier ones.
 #[test]
 fn timestamp_lookup_returns_lowest_matching_offset_when_out_of_order() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_at(&broker, &[START + 50, START + 10, START + 30]);
     send_at(&broker, &[START + 20, START + 60, START]);
     let partition = broker.partition(&tp(0)).unwrap();
@@ -181,8 +183,8 @@ fn timestamp_lookup_returns_lowest_matching_offset_when_out_of_order() {
 /// The deleted record shares a batch and a segment with records that remain.
 #[test]
 fn timestamp_lookup_ignores_records_below_log_start() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_at(&broker, &[START + 90, START + 20, START + 10]);
     send_at(&broker, &[START + 30]);
     let partition = broker.partition(&tp(0)).unwrap();
@@ -199,14 +201,14 @@ fn timestamp_lookup_ignores_records_below_log_start() {
 #[test]
 fn timestamp_lookup_ignores_records_above_high_watermark() {
     for segment_bytes in [1 << 20, 300] {
-        let simulated = Simulated::with_topic(1, TopicConfig::new().internal_segment_bytes(segment_bytes));
+        let simulated = SimulatedBroker::with_topic(1, TopicConfig::new().internal_segment_bytes(segment_bytes));
         let producer = simulated.broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
         let send = |time: Timestamp| {
             producer.send(ProducerRecord::new("t", &[7; 200]).partition(0).timestamp(START + time)).unwrap().detach();
         };
         send(5);
         send(7);
-        simulated.show();
+        simulated.sync_all();
         send(6);
         send(9);
         let partition = simulated.broker.partition(&tp(0)).unwrap();
@@ -215,7 +217,7 @@ fn timestamp_lookup_ignores_records_above_high_watermark() {
         assert_eq!(found(&partition, OffsetSpec::MaxTimestamp), None);
         assert_eq!(found(&partition, OffsetSpec::Timestamp(START + 8)), None);
         assert_eq!(found(&partition, OffsetSpec::Timestamp(START + 6)), Some((START + 7, 1)));
-        simulated.show();
+        simulated.sync_all();
         assert_eq!(found(&partition, OffsetSpec::Latest), Some((NO_TIMESTAMP, 4)));
         assert_eq!(found(&partition, OffsetSpec::MaxTimestamp), Some((START + 9, 3)));
         assert_eq!(found(&partition, OffsetSpec::Timestamp(START + 8)), Some((START + 9, 3)));
@@ -224,8 +226,8 @@ fn timestamp_lookup_ignores_records_above_high_watermark() {
 
 #[test]
 fn tiered_storage_offset_specs_return_none() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let partition = broker.partition(&tp(0)).unwrap();
     for _ in 0..2 {
         assert_eq!(found(&partition, OffsetSpec::LatestTiered), None);

@@ -27,17 +27,17 @@ fn crc32c(bytes: &[u8]) -> u32 {
 
 /// The bytes of a record batch, for tests to modify.
 #[derive(Clone)]
-struct Raw {
+struct RawBatch {
     header: [u8; 61],
     records: Vec<u8>,
 }
 
-impl Raw {
-    fn all(mut bytes: &[u8]) -> Vec<Raw> {
+impl RawBatch {
+    fn all(mut bytes: &[u8]) -> Vec<RawBatch> {
         let mut all = Vec::new();
         while bytes.len() >= 61 {
             let size = 12 + i32::from_be_bytes(bytes[8..12].try_into().unwrap()) as usize;
-            all.push(Raw { header: bytes[..61].try_into().unwrap(), records: bytes[61..size].to_vec() });
+            all.push(RawBatch { header: bytes[..61].try_into().unwrap(), records: bytes[61..size].to_vec() });
             bytes = &bytes[size..];
         }
         all
@@ -115,7 +115,7 @@ impl Rng {
 }
 
 /// Creates a cleanly closed log with five records per batch. Returns the data directory and the segment's path.
-fn make(compression: Compression, batches: usize) -> (tempfile::TempDir, PathBuf) {
+fn create_log(compression: Compression, batches: usize) -> (tempfile::TempDir, PathBuf) {
     let dir = dir();
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
@@ -138,20 +138,20 @@ fn make(compression: Compression, batches: usize) -> (tempfile::TempDir, PathBuf
     (dir, log)
 }
 
-type Seen = (Vec<String>, Option<String>);
+type ReadOutcome = (Vec<String>, Option<String>);
 
-fn show(error: &thalweg::Error) -> String {
+fn describe_error(error: &thalweg::Error) -> String {
     format!("{:?}", std::mem::discriminant(error.kind()))
 }
 
 /// Reads from `offset` with `Fetched::decode`. Returns the records, and the error that stopped the read, if any.
-fn by_decode(partition: &Partition, mut offset: Offset, crcs: bool, options: &FetchOptions) -> Seen {
+fn by_decode(partition: &Partition, mut offset: Offset, crcs: bool, options: &FetchOptions) -> ReadOutcome {
     let mut seen = Vec::new();
     loop {
         let fetched = match partition.fetch(offset, options) {
             Ok(fetched) if fetched.is_empty() => return (seen, None),
             Ok(fetched) => fetched,
-            Err(error) => return (seen, Some(show(&error))),
+            Err(error) => return (seen, Some(describe_error(&error))),
         };
         match fetched.decode(crcs) {
             Ok(records) => {
@@ -165,18 +165,18 @@ fn by_decode(partition: &Partition, mut offset: Offset, crcs: bool, options: &Fe
                 assert!(offset < records.next_offset(), "no progress at {offset}");
                 offset = records.next_offset();
             }
-            Err(error) => return (seen, Some(show(&error))),
+            Err(error) => return (seen, Some(describe_error(&error))),
         }
     }
 }
 
-fn by_batches(partition: &Partition, mut offset: Offset, crcs: bool, options: &FetchOptions) -> Seen {
+fn by_batches(partition: &Partition, mut offset: Offset, crcs: bool, options: &FetchOptions) -> ReadOutcome {
     let mut seen = Vec::new();
     loop {
         let fetched = match partition.fetch(offset, options) {
             Ok(fetched) if fetched.is_empty() => return (seen, None),
             Ok(fetched) => fetched,
-            Err(error) => return (seen, Some(show(&error))),
+            Err(error) => return (seen, Some(describe_error(&error))),
         };
         let mut batches = fetched.batches(crcs);
         let mut last = offset - 1;
@@ -192,12 +192,12 @@ fn by_batches(partition: &Partition, mut offset: Offset, crcs: bool, options: &F
                 Ok(None) => break,
                 Err(error) => {
                     assert_eq!(
-                        show(&batches.next_batch().unwrap_err()),
-                        show(&error),
+                        describe_error(&batches.next_batch().unwrap_err()),
+                        describe_error(&error),
                         "a second call must return the same error"
                     );
                     assert!(offset <= batches.next_offset());
-                    return (seen, Some(show(&error)));
+                    return (seen, Some(describe_error(&error)));
                 }
             }
         }
@@ -206,7 +206,7 @@ fn by_batches(partition: &Partition, mut offset: Offset, crcs: bool, options: &F
     }
 }
 
-fn by_consumer(broker: &Broker, offset: Offset) -> Seen {
+fn by_consumer(broker: &Broker, offset: Offset) -> ReadOutcome {
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::None).max_poll_records(3);
     let mut consumer = broker.consumer(config).unwrap();
     consumer.assign(&[name()]).unwrap();
@@ -220,18 +220,18 @@ fn by_consumer(broker: &Broker, offset: Offset) -> Seen {
             Ok(records) => seen.extend(
                 records.iter().map(|record| (record.offset(), record.value().map(<[u8]>::to_vec)).0.to_string()),
             ),
-            Err(error) => return (seen, Some(show(&error))),
+            Err(error) => return (seen, Some(describe_error(&error))),
         }
     }
     panic!("the consumer did not reach the end of the log");
 }
 
 /// Reads the log through every API and read mode. Returns a description of the first disagreement, if any.
-fn disagree(dir: &Path, end: Offset) -> Option<String> {
-    disagree_from(dir, end, 1)
+fn find_mismatch(dir: &Path, end: Offset) -> Option<String> {
+    find_mismatch_with_step(dir, end, 1)
 }
 
-fn disagree_from(dir: &Path, end: Offset, step: usize) -> Option<String> {
+fn find_mismatch_with_step(dir: &Path, end: Offset, step: usize) -> Option<String> {
     let mut of_modes = Vec::new();
     for mode in [ReadMode::Mmap, ReadMode::Pread] {
         let broker = Broker::open_with(dir, BrokerConfig::new().read_mode(mode)).unwrap();
@@ -244,12 +244,12 @@ fn disagree_from(dir: &Path, end: Offset, step: usize) -> Option<String> {
             for crcs in [true, false] {
                 for offset in (0..=end).step_by(step) {
                     let decoded = by_decode(&partition, offset, crcs, &options);
-                    let lent = by_batches(&partition, offset, crcs, &options);
-                    if decoded.1 != lent.1 || !lent.0.starts_with(&decoded.0) {
-                        return Some(format!("at {offset} {mode}: decode {decoded:#?} batches {lent:#?}"));
+                    let borrowed = by_batches(&partition, offset, crcs, &options);
+                    if decoded.1 != borrowed.1 || !borrowed.0.starts_with(&decoded.0) {
+                        return Some(format!("at {offset} {mode}: decode {decoded:#?} batches {borrowed:#?}"));
                     }
-                    if decoded.1.is_none() && lent.0 != decoded.0 {
-                        return Some(format!("at {offset} {mode}: decode {decoded:#?} batches {lent:#?}"));
+                    if decoded.1.is_none() && borrowed.0 != decoded.0 {
+                        return Some(format!("at {offset} {mode}: decode {decoded:#?} batches {borrowed:#?}"));
                     }
                     if crcs {
                         let polled = by_consumer(&broker, offset);
@@ -257,7 +257,7 @@ fn disagree_from(dir: &Path, end: Offset, step: usize) -> Option<String> {
                             return Some(format!("at {offset} {mode}: decode {decoded:#?} polled {polled:#?}"));
                         }
                     }
-                    all.push((decoded, lent));
+                    all.push((decoded, borrowed));
                 }
             }
         }
@@ -266,16 +266,16 @@ fn disagree_from(dir: &Path, end: Offset, step: usize) -> Option<String> {
     if of_modes[0] != of_modes[1] { Some("the read modes differ".to_owned()) } else { None }
 }
 
-fn write(log: &Path, batches: &[Raw]) {
-    std::fs::write(log, batches.iter().flat_map(Raw::bytes).collect::<Vec<_>>()).unwrap();
+fn write(log: &Path, batches: &[RawBatch]) {
+    std::fs::write(log, batches.iter().flat_map(RawBatch::bytes).collect::<Vec<_>>()).unwrap();
 }
 
 /// The checksum is valid, but the offset deltas are out of order. A fetch from the middle of the batch must return the
 /// same error as a fetch from its start.
 #[test]
 fn unordered_offset_deltas_fail_from_every_fetch_offset() {
-    let (dir, log) = make(Compression::None, 3);
-    let batches = Raw::all(&std::fs::read(&log).unwrap());
+    let (dir, log) = create_log(Compression::None, 3);
+    let batches = RawBatch::all(&std::fs::read(&log).unwrap());
     let with = |deltas: [i64; 5]| {
         let mut changed = batches.clone();
         changed[1].records = deltas.iter().flat_map(|delta| record(0, *delta, None, Some(b"value"), &[0])).collect();
@@ -286,7 +286,7 @@ fn unordered_offset_deltas_fail_from_every_fetch_offset() {
         [[0, 2, 1, 3, 4], [1, 0, 2, 3, 4], [0, 0, 2, 3, 4], [-5, 0, 1, 2, 4], [0, 1, 2, 3, 5], [0, 1, 2, 3, 1 << 30]]
     {
         write(&log, &with(deltas));
-        wrong.extend(disagree(dir.path(), 15).map(|what| format!("{deltas:?}: {what}")));
+        wrong.extend(find_mismatch(dir.path(), 15).map(|what| format!("{deltas:?}: {what}")));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
@@ -294,14 +294,14 @@ fn unordered_offset_deltas_fail_from_every_fetch_offset() {
 /// The malformed headers belong to a record that may lie below the fetch offset.
 #[test]
 fn malformed_record_headers_are_not_skipped() {
-    let (dir, log) = make(Compression::None, 3);
-    let batches = Raw::all(&std::fs::read(&log).unwrap());
+    let (dir, log) = create_log(Compression::None, 3);
+    let batches = RawBatch::all(&std::fs::read(&log).unwrap());
     for headers in [&[2][..], &[0xff, 0xff, 0xff, 0xff, 0x0f], &[1], &[], &[0, 0], &[2, 1, 0], &[2, 0x80]] {
         let mut changed = batches.clone();
         let of = |delta: i64| record(0, delta, None, Some(b"value"), if delta == 1 { headers } else { &[0] });
         changed[1].records = (0..5).flat_map(of).collect();
         write(&log, &changed);
-        let wrong = disagree(dir.path(), 15);
+        let wrong = find_mismatch(dir.path(), 15);
         assert!(wrong.is_none(), "{headers:?}: {}", wrong.unwrap());
     }
 }
@@ -315,8 +315,8 @@ fn read_apis_agree_on_mutated_batches_with_valid_checksum() {
     let mut rng = Rng(seed * 7919 + 12345);
     let codecs = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
     for compression in codecs.into_iter().filter(|codec| codec.is_supported()) {
-        let (dir, log) = make(compression, 4);
-        let original = Raw::all(&std::fs::read(&log).unwrap());
+        let (dir, log) = create_log(compression, 4);
+        let original = RawBatch::all(&std::fs::read(&log).unwrap());
         for round in 0..rounds {
             let mut batches = original.clone();
             let at = rng.below(batches.len());
@@ -346,7 +346,7 @@ fn read_apis_agree_on_mutated_batches_with_valid_checksum() {
             }
             write(&log, &batches);
             // A step of 1 is slower and mostly repeats the cases of the tests above.
-            if let Some(wrong) = disagree_from(dir.path(), 19, step) {
+            if let Some(wrong) = find_mismatch_with_step(dir.path(), 19, step) {
                 panic!("{compression} round {round} seed {seed}: {wrong}");
             }
             write(&log, &original);
@@ -361,7 +361,7 @@ fn read_apis_agree_on_randomly_corrupted_files() {
     let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(25, |rounds| rounds.parse().unwrap());
     let mut rng = Rng(seed * 7919 + 54321);
     for round in 0..rounds {
-        let (dir, log) = make([Compression::None, Compression::Lz4][round % 2], 6);
+        let (dir, log) = create_log([Compression::None, Compression::Lz4][round % 2], 6);
         let mut what = Vec::new();
         for _ in 0..=rng.below(3) {
             let file = match rng.below(4) {
@@ -392,9 +392,9 @@ fn read_apis_agree_on_randomly_corrupted_files() {
             let Ok(end) = partition.log_end() else { continue };
             for offset in 0..=end {
                 let options = FetchOptions::new();
-                let (decoded, lent) =
+                let (decoded, borrowed) =
                     (by_decode(&partition, offset, true, &options), by_batches(&partition, offset, true, &options));
-                assert_eq!(decoded, lent, "seed {seed} round {round} at {offset}: {what:?}");
+                assert_eq!(decoded, borrowed, "seed {seed} round {round} at {offset}: {what:?}");
                 _ = partition.is_cached(offset, usize::MAX);
                 partition.warm_up(offset, usize::MAX).unwrap();
                 all.push((mode, offset, decoded));
@@ -410,8 +410,8 @@ fn decompression_bomb_fails_with_bounded_memory() {
     if !crate::support::enter_own_process("fetch::malformed_batches::decompression_bomb_fails_with_bounded_memory") {
         return;
     }
-    let (dir, log) = make(Compression::None, 3);
-    let batches = Raw::all(&std::fs::read(&log).unwrap());
+    let (dir, log) = create_log(Compression::None, 3);
+    let batches = RawBatch::all(&std::fs::read(&log).unwrap());
     let size = 80_usize << 20; // 64 MiB is the limit
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     let zeros = vec![0_u8; 1 << 20];
@@ -458,8 +458,8 @@ fn peak_kib() -> u64 {
 
 #[test]
 fn many_empty_compressed_streams_decode_in_bounded_time() {
-    let (dir, log) = make(Compression::None, 3);
-    let batches = Raw::all(&std::fs::read(&log).unwrap());
+    let (dir, log) = create_log(Compression::None, 3);
+    let batches = RawBatch::all(&std::fs::read(&log).unwrap());
     let empty = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best()).finish().unwrap();
     let mut snappy = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
     snappy.extend([0, 0, 0, 1, 0].repeat(200_000));
@@ -486,18 +486,18 @@ fn cpu_ticks() -> u64 {
 /// Checks the helpers of this module.
 #[test]
 fn unmodified_batches_round_trip_through_test_helpers() {
-    let (dir, log) = make(Compression::None, 4);
-    let batches = Raw::all(&std::fs::read(&log).unwrap());
-    assert_eq!(batches.iter().map(Raw::base).collect::<Vec<_>>(), [0, 5, 10, 15]);
+    let (dir, log) = create_log(Compression::None, 4);
+    let batches = RawBatch::all(&std::fs::read(&log).unwrap());
+    assert_eq!(batches.iter().map(RawBatch::base).collect::<Vec<_>>(), [0, 5, 10, 15]);
     write(&log, &batches);
-    assert!(disagree(dir.path(), 20).is_none());
+    assert!(find_mismatch(dir.path(), 20).is_none());
 }
 
 /// A batch claims offsets past the log end. `Records::next_offset` must still not exceed `Fetched::next_offset`.
 #[test]
 fn decoded_next_offset_never_exceeds_fetched_next_offset() {
-    let (dir, log) = make(Compression::None, 4);
-    let mut batches = Raw::all(&std::fs::read(&log).unwrap());
+    let (dir, log) = create_log(Compression::None, 4);
+    let mut batches = RawBatch::all(&std::fs::read(&log).unwrap());
     batches[2].set_last_delta(10);
     write(&log, &batches);
     let broker = Broker::open(dir.path()).unwrap();
@@ -517,8 +517,8 @@ fn decoded_next_offset_never_exceeds_fetched_next_offset() {
 /// forever.
 #[test]
 fn oversized_last_offset_delta_causes_no_offset_reset_loop() {
-    let (dir, log) = make(Compression::None, 4);
-    let mut batches = Raw::all(&std::fs::read(&log).unwrap());
+    let (dir, log) = create_log(Compression::None, 4);
+    let mut batches = RawBatch::all(&std::fs::read(&log).unwrap());
     batches[2].set_last_delta(10);
     write(&log, &batches);
     let broker = Broker::open(dir.path()).unwrap();
@@ -537,9 +537,9 @@ fn oversized_last_offset_delta_causes_no_offset_reset_loop() {
 
 #[test]
 fn corrupt_last_offset_delta_skips_no_records_without_crc_check() {
-    let (dir, log) = make(Compression::None, 6);
+    let (dir, log) = create_log(Compression::None, 6);
     let original = std::fs::read(&log).unwrap();
-    let at: usize = Raw::all(&original)[..1].iter().map(|batch| batch.bytes().len()).sum();
+    let at: usize = RawBatch::all(&original)[..1].iter().map(|batch| batch.bytes().len()).sum();
     for bit in 0..5 {
         let mut content = original.clone();
         content[at + 26] ^= 1 << bit; // the last offset delta of the second batch

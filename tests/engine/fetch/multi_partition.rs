@@ -11,11 +11,11 @@ use thalweg::{
     AutoOffsetReset, Broker, BrokerConfig, ConsumerConfig, ErrorKind, FetchOptions, Fetcher, Offset, TopicConfig,
 };
 
-use crate::support::{Simulated, Store, Wakes, block_on, fast, ready, send_batch, tp};
+use crate::support::{SimulatedBroker, TestDir, WakeCounter, block_on, no_fsync, ready, send_batch, tp};
 
-fn fetcher(broker: &Broker, options: FetchOptions, places: &[(i32, Offset)]) -> Fetcher {
+fn fetcher(broker: &Broker, options: FetchOptions, positions: &[(i32, Offset)]) -> Fetcher {
     let mut fetcher = Fetcher::new(options);
-    for (partition, offset) in places {
+    for (partition, offset) in positions {
         fetcher.add(broker.partition(&tp(*partition)).unwrap(), *offset).unwrap();
     }
     fetcher
@@ -25,20 +25,20 @@ fn waiting(min_bytes: usize) -> FetchOptions {
     FetchOptions::new().min_bytes(min_bytes).max_wait(Duration::MAX)
 }
 
-type Answers = Vec<thalweg::Result<thalweg::Fetched>>;
+type FetchResults = Vec<thalweg::Result<thalweg::Fetched>>;
 
 /// Returns the size of each result in bytes, or `None` for an error.
-fn lens(answers: &Answers) -> Vec<Option<usize>> {
-    answers.iter().map(|answer| answer.as_ref().ok().map(|fetched| fetched.len())).collect()
+fn lens(results: &FetchResults) -> Vec<Option<usize>> {
+    results.iter().map(|result| result.as_ref().ok().map(|fetched| fetched.len())).collect()
 }
 
-fn numbers(fetcher: &Fetcher) -> Vec<i32> {
+fn fetch_order(fetcher: &Fetcher) -> Vec<i32> {
     fetcher.positions().map(|(partition, _)| partition.partition()).collect()
 }
 
 /// Moves each partition's position past the fetched data.
-fn go_on(fetcher: &mut Fetcher, answers: &Answers) {
-    for fetched in answers.iter().flatten() {
+fn advance(fetcher: &mut Fetcher, results: &FetchResults) {
+    for fetched in results.iter().flatten() {
         fetcher.seek(fetched.partition(), fetched.next_offset()).unwrap();
     }
 }
@@ -46,7 +46,7 @@ fn go_on(fetcher: &mut Fetcher, answers: &Answers) {
 /// Only the first partition with data is guaranteed a batch that exceeds the limits.
 #[test]
 fn first_partition_with_data_gets_one_batch_despite_limits() {
-    let simulated = Simulated::with_topic(4, fast());
+    let simulated = SimulatedBroker::with_topic(4, no_fsync());
     for partition in [1, 2, 2] {
         send_batch(&simulated.broker, partition, 1000);
     }
@@ -64,8 +64,8 @@ fn first_partition_with_data_gets_one_batch_despite_limits() {
             FetchOptions::new().max_partition_bytes(0),
             FetchOptions::new().max_partition_bytes(999),
         ] {
-            let answers = fetcher(&simulated.broker, options.clone(), &order).fetch();
-            assert_eq!(lens(&answers), expected, "{order:?} with {options:?}");
+            let results = fetcher(&simulated.broker, options.clone(), &order).fetch();
+            assert_eq!(lens(&results), expected, "{order:?} with {options:?}");
         }
     }
 }
@@ -74,13 +74,13 @@ fn first_partition_with_data_gets_one_batch_despite_limits() {
 /// watermark.
 #[test]
 fn later_partitions_share_remaining_byte_budget() {
-    let simulated = Simulated::with_topic(3, fast());
+    let simulated = SimulatedBroker::with_topic(3, no_fsync());
     for partition in [0, 0, 0, 1, 1, 1, 2, 2] {
         send_batch(&simulated.broker, partition, 1000);
     }
     simulated.broker.partition(&tp(2)).unwrap().delete_records(3).unwrap();
     let order = [(0, 0), (1, 0), (2, 3)];
-    for (max_bytes, of_partition, expected) in [
+    for (max_bytes, partition_limit, expected) in [
         (8000, 8000, [3000, 3000, 2000]),
         (5999, 8000, [3000, 2000, 0]),
         (5000, 8000, [3000, 2000, 0]),
@@ -92,10 +92,10 @@ fn later_partitions_share_remaining_byte_budget() {
         (0, 0, [1000, 0, 0]),
         (usize::MAX, usize::MAX, [3000, 3000, 2000]),
     ] {
-        let options = FetchOptions::new().max_bytes(max_bytes).max_partition_bytes(of_partition);
-        let answers = fetcher(&simulated.broker, options, &order).fetch();
-        assert_eq!(lens(&answers), expected.map(Some), "max_bytes {max_bytes}, max_partition_bytes {of_partition}");
-        let ends = answers.iter().map(|answer| answer.as_ref().unwrap());
+        let options = FetchOptions::new().max_bytes(max_bytes).max_partition_bytes(partition_limit);
+        let results = fetcher(&simulated.broker, options, &order).fetch();
+        assert_eq!(lens(&results), expected.map(Some), "max_bytes {max_bytes}, max_partition_bytes {partition_limit}");
+        let ends = results.iter().map(|result| result.as_ref().unwrap());
         let ends: Vec<_> = ends.map(|fetched| (fetched.log_start(), fetched.high_watermark())).collect();
         assert_eq!(ends, [(0, 30), (0, 30), (3, 20)]);
     }
@@ -104,23 +104,23 @@ fn later_partitions_share_remaining_byte_budget() {
 /// Partitions that returned records or an error move to the end, and keep their relative order.
 #[test]
 fn served_partitions_move_to_end_of_fetch_order() {
-    let simulated = Simulated::with_topic(5, fast());
+    let simulated = SimulatedBroker::with_topic(5, no_fsync());
     for partition in [1, 3, 4] {
         send_batch(&simulated.broker, partition, 1000);
     }
-    let places = [(0, 0), (1, 0), (2, 99), (3, 0), (4, 0)];
-    let mut all = fetcher(&simulated.broker, FetchOptions::new().max_bytes(2000), &places);
-    let answers = all.fetch();
-    assert_eq!(lens(&answers), [Some(0), Some(1000), None, Some(1000), Some(0)]);
-    let of = |answer: &thalweg::Result<thalweg::Fetched>| match answer {
+    let positions = [(0, 0), (1, 0), (2, 99), (3, 0), (4, 0)];
+    let mut all = fetcher(&simulated.broker, FetchOptions::new().max_bytes(2000), &positions);
+    let results = all.fetch();
+    assert_eq!(lens(&results), [Some(0), Some(1000), None, Some(1000), Some(0)]);
+    let of = |result: &thalweg::Result<thalweg::Fetched>| match result {
         Ok(fetched) => fetched.partition().partition(),
         Err(error) => error.partition().unwrap().partition(),
     };
-    assert_eq!(answers.iter().map(of).collect::<Vec<_>>(), [0, 1, 2, 3, 4], "results should be in fetch order");
-    assert_eq!(numbers(&all), [0, 4, 1, 2, 3]);
+    assert_eq!(results.iter().map(of).collect::<Vec<_>>(), [0, 1, 2, 3, 4], "results should be in fetch order");
+    assert_eq!(fetch_order(&all), [0, 4, 1, 2, 3]);
     // The positions did not move, so the same data is fetched in the new order.
     assert_eq!(lens(&all.fetch()), [Some(0), Some(1000), Some(1000), None, Some(0)]);
-    assert_eq!(numbers(&all), [0, 3, 4, 1, 2]);
+    assert_eq!(fetch_order(&all), [0, 3, 4, 1, 2]);
 }
 
 /// One partition fills the whole budget by itself, and the others get an occasional batch.
@@ -128,7 +128,7 @@ fn served_partitions_move_to_end_of_fetch_order() {
 fn fetcher_serves_every_partition_within_one_rotation() {
     const PARTITIONS: i32 = 6;
     for (hot, first) in (0..PARTITIONS).flat_map(|hot| [(hot, 0), (hot, 3)]) {
-        let simulated = Simulated::with_topic(PARTITIONS, fast());
+        let simulated = SimulatedBroker::with_topic(PARTITIONS, no_fsync());
         let trickling: Vec<_> = (0..PARTITIONS).filter(|partition| *partition != hot).collect();
         let order: Vec<_> = (0..PARTITIONS).map(|number| ((number + first) % PARTITIONS, 0)).collect();
         let mut fetcher = fetcher(&simulated.broker, FetchOptions::new().max_bytes(1000), &order);
@@ -144,9 +144,9 @@ fn fetcher_serves_every_partition_within_one_rotation() {
             }
             let mut served = Vec::new();
             for _ in 0..PARTITIONS {
-                let answers = fetcher.fetch();
-                served.extend(answers.iter().flatten().filter(|f| !f.is_empty()).map(|f| f.partition().partition()));
-                go_on(&mut fetcher, &answers);
+                let results = fetcher.fetch();
+                served.extend(results.iter().flatten().filter(|f| !f.is_empty()).map(|f| f.partition().partition()));
+                advance(&mut fetcher, &results);
             }
             assert!(sent.iter().all(|partition| served.contains(partition)), "sent to {sent:?}, but served {served:?}");
             hot_bytes += served.iter().filter(|partition| **partition == hot).count();
@@ -160,7 +160,7 @@ fn fetcher_serves_every_partition_within_one_rotation() {
 fn consumer_serves_every_partition_within_one_rotation() {
     const PARTITIONS: i32 = 5;
     for hot in 0..PARTITIONS {
-        let simulated = Simulated::with_topic(PARTITIONS, fast());
+        let simulated = SimulatedBroker::with_topic(PARTITIONS, no_fsync());
         let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).fetch_max_bytes(1000);
         let mut consumer = simulated.broker.consumer(config).unwrap();
         consumer.assign(&(0..PARTITIONS).map(tp).collect::<Vec<_>>()).unwrap();
@@ -186,31 +186,31 @@ fn consumer_serves_every_partition_within_one_rotation() {
 /// A fetcher without partitions also returns immediately.
 #[test]
 fn partition_error_completes_fetch_immediately_with_other_results() {
-    let simulated = Simulated::with_topic(3, fast());
+    let simulated = SimulatedBroker::with_topic(3, no_fsync());
     send_batch(&simulated.broker, 1, 1000);
     for (third, is_ready) in [(99, true), (-1, true), (0, false)] {
         let mut fetcher = fetcher(&simulated.broker, waiting(5000), &[(0, 0), (1, 0), (2, third)]);
         let mut future = fetcher.fetch_async();
-        let poll = Wakes::new().poll(&mut future);
+        let poll = WakeCounter::new().poll(&mut future);
         assert_eq!(poll.is_ready(), is_ready);
         if is_ready {
-            let answers = ready(poll);
-            assert_eq!(lens(&answers), [Some(0), Some(1000), None]);
-            assert_eq!(answers[2].as_ref().unwrap_err().partition(), Some(&tp(2)));
+            let results = ready(poll);
+            assert_eq!(lens(&results), [Some(0), Some(1000), None]);
+            assert_eq!(results[2].as_ref().unwrap_err().partition(), Some(&tp(2)));
         }
     }
     let mut nothing = Fetcher::new(waiting(1));
     assert!(nothing.fetch().is_empty());
-    assert!(ready(Wakes::new().poll(&mut nothing.fetch_async())).is_empty());
+    assert!(ready(WakeCounter::new().poll(&mut nothing.fetch_async())).is_empty());
 }
 
 #[test]
 fn min_bytes_counts_all_partitions_and_wakes_once() {
     for (min_bytes, batches) in [(1, 1), (1000, 1), (1001, 2), (3000, 3), (3500, 4), (10_000, 10)] {
-        let simulated = Simulated::with_topic(3, fast().internal_segment_bytes(1500));
+        let simulated = SimulatedBroker::with_topic(3, no_fsync().internal_segment_bytes(1500));
         send_batch(&simulated.broker, 1, 1000);
         let mut fetcher = fetcher(&simulated.broker, waiting(min_bytes), &[(0, 0), (1, 10), (2, 0)]);
-        let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
+        let (mut future, wakes) = (fetcher.fetch_async(), WakeCounter::new());
         assert!(wakes.poll(&mut future).is_pending());
         for number in 0..batches {
             assert_eq!(wakes.count(), 0, "{number} batches, {min_bytes} bytes");
@@ -219,19 +219,19 @@ fn min_bytes_counts_all_partitions_and_wakes_once() {
         assert_eq!(wakes.count(), 1, "{min_bytes} bytes");
         send_batch(&simulated.broker, 0, 1000);
         assert_eq!(wakes.count(), 1);
-        let answers = ready(wakes.poll(&mut future));
-        assert_eq!(answers.iter().flatten().map(|fetched| fetched.len() as i32).sum::<i32>(), 1000 * (batches + 1));
+        let results = ready(wakes.poll(&mut future));
+        assert_eq!(results.iter().flatten().map(|fetched| fetched.len() as i32).sum::<i32>(), 1000 * (batches + 1));
     }
 }
 
 #[test]
 fn partition_counts_toward_min_bytes_only_up_to_its_limit() {
-    let simulated = Simulated::with_topic(2, fast());
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
     for _ in 0..3 {
         send_batch(&simulated.broker, 0, 1000);
     }
     let mut fetcher = fetcher(&simulated.broker, waiting(3500).max_partition_bytes(2000), &[(0, 0), (1, 0)]);
-    let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
+    let (mut future, wakes) = (fetcher.fetch_async(), WakeCounter::new());
     assert!(wakes.poll(&mut future).is_pending());
     for _ in 0..5 {
         send_batch(&simulated.broker, 0, 1000);
@@ -247,36 +247,36 @@ fn partition_counts_toward_min_bytes_only_up_to_its_limit() {
 /// Covers topic deletion, record deletion, a failed sync and closing the broker.
 #[test]
 fn partition_failure_completes_waiting_fetch_with_its_error() {
-    let ways: [fn(&Simulated); 4] = [
+    let ways: [fn(&SimulatedBroker); 4] = [
         |simulated| simulated.broker.delete_topic("t").unwrap(),
         |simulated| assert!(simulated.broker.partition(&tp(1)).unwrap().delete_records(10).is_ok()),
         |simulated| {
             send_batch(&simulated.broker, 1, 1000);
             simulated.disk.fail(Fault::of(OperationKind::Sync).for_ever());
-            simulated.show();
+            simulated.sync_all();
         },
         |_| {},
     ];
     for (number, way) in ways.into_iter().enumerate() {
-        let simulated = Simulated::with_topic(2, TopicConfig::new());
-        simulated.broker.create_topic("other", 1, fast()).unwrap();
+        let simulated = SimulatedBroker::with_topic(2, TopicConfig::new());
+        simulated.broker.create_topic("other", 1, no_fsync()).unwrap();
         for partition in [0, 1] {
             send_batch(&simulated.broker, partition, 1000);
         }
-        simulated.show();
+        simulated.sync_all();
         let mut fetcher = fetcher(&simulated.broker, waiting(5000), &[(0, 0), (1, if number == 2 { 10 } else { 5 })]);
         let other = thalweg::TopicPartition::new("other", 0);
         fetcher.add(simulated.broker.partition(&other).unwrap(), 0).unwrap();
-        let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
+        let (mut future, wakes) = (fetcher.fetch_async(), WakeCounter::new());
         assert!(wakes.poll(&mut future).is_pending());
         way(&simulated);
         if number == 3 {
-            let Simulated { broker, .. } = simulated;
+            let SimulatedBroker { broker, .. } = simulated;
             broker.close().unwrap();
         }
         assert!(wakes.count() >= 1);
-        let answers = ready(wakes.poll(&mut future));
-        let kinds = answers.iter().map(|answer| answer.as_ref().map(|fetched| fetched.len()).map_err(|e| e.kind()));
+        let results = ready(wakes.poll(&mut future));
+        let kinds = results.iter().map(|result| result.as_ref().map(|fetched| fetched.len()).map_err(|e| e.kind()));
         match (number, &kinds.collect::<Vec<_>>()[..]) {
             (
                 0,
@@ -294,43 +294,43 @@ fn partition_failure_completes_waiting_fetch_with_its_error() {
 
 #[test]
 fn max_wait_completes_multi_partition_fetch() {
-    let simulated = Simulated::with_topic(2, fast());
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
     let options = FetchOptions::new().min_bytes(5000).max_wait(Duration::from_millis(500));
     let mut fetcher = fetcher(&simulated.broker, options, &[(0, 0), (1, 0)]);
-    let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
+    let (mut future, wakes) = (fetcher.fetch_async(), WakeCounter::new());
     assert!(wakes.poll(&mut future).is_pending());
     send_batch(&simulated.broker, 1, 1000);
-    simulated.pass(Duration::from_millis(480));
+    simulated.advance(Duration::from_millis(480));
     assert!(wakes.poll(&mut future).is_pending());
     assert_eq!(wakes.count(), 0);
-    simulated.pass(Duration::from_millis(20));
+    simulated.advance(Duration::from_millis(20));
     assert_eq!(wakes.count(), 1);
     assert_eq!(lens(&ready(wakes.poll(&mut future))), [Some(0), Some(1000)]);
 }
 
 #[test]
 fn dropped_fetcher_future_unregisters_and_changes_nothing() {
-    let simulated = Simulated::with_topic(2, fast());
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0), (1, 0)]);
-    let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
+    let (mut future, wakes) = (fetcher.fetch_async(), WakeCounter::new());
     assert!(wakes.poll(&mut future).is_pending());
     drop(future);
     assert_eq!(Arc::strong_count(&wakes), 1, "the waker should have been released");
     send_batch(&simulated.broker, 1, 1000);
     assert_eq!(wakes.count(), 0);
-    assert_eq!(numbers(&fetcher), [0, 1]);
+    assert_eq!(fetch_order(&fetcher), [0, 1]);
     assert_eq!(lens(&fetcher.fetch()), [Some(0), Some(1000)]);
-    assert_eq!(numbers(&fetcher), [0, 1]);
+    assert_eq!(fetch_order(&fetcher), [0, 1]);
 }
 
 /// Covers both the future and the blocking call.
 #[test]
 fn fetcher_waker_interrupts_current_wait() {
-    let simulated = Simulated::with_topic(2, fast());
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
     send_batch(&simulated.broker, 0, 1000);
     let mut fetcher = fetcher(&simulated.broker, waiting(5000), &[(0, 0), (1, 0)]);
     let waker = fetcher.waker();
-    let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
+    let (mut future, wakes) = (fetcher.fetch_async(), WakeCounter::new());
     assert!(wakes.poll(&mut future).is_pending());
     waker.wake();
     assert_eq!(wakes.count(), 1);
@@ -341,8 +341,8 @@ fn fetcher_waker_interrupts_current_wait() {
     assert!(wakes.poll(&mut future).is_pending());
     drop(future);
 
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut fetcher = self::fetcher(&broker, waiting(1), &[(0, 0)]);
     for _ in 0..100 {
         // The result is the same whether the wake-up comes before or during the wait.
@@ -361,7 +361,7 @@ fn fetcher_waker_interrupts_current_wait() {
 
 #[test]
 fn pending_wakeup_interrupts_only_next_waiting_fetch() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0)]);
     send_batch(&simulated.broker, 0, 1000);
     let waker = fetcher.waker();
@@ -370,18 +370,18 @@ fn pending_wakeup_interrupts_only_next_waiting_fetch() {
     assert_eq!(lens(&fetcher.fetch()), [Some(1000)]); // does not wait
     fetcher.seek(&tp(0), 10).unwrap();
     assert_eq!(lens(&fetcher.fetch()), [Some(0)]);
-    assert!(Wakes::new().poll(&mut fetcher.fetch_async()).is_pending());
+    assert!(WakeCounter::new().poll(&mut fetcher.fetch_async()).is_pending());
     waker.wake();
-    assert_eq!(lens(&ready(Wakes::new().poll(&mut fetcher.fetch_async()))), [Some(0)]);
-    assert!(Wakes::new().poll(&mut fetcher.fetch_async()).is_pending());
+    assert_eq!(lens(&ready(WakeCounter::new().poll(&mut fetcher.fetch_async()))), [Some(0)]);
+    assert!(WakeCounter::new().poll(&mut fetcher.fetch_async()).is_pending());
 }
 
 #[test]
 fn wakeup_coinciding_with_records_is_consumed() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0)]);
     let waker = fetcher.waker();
-    let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
+    let (mut future, wakes) = (fetcher.fetch_async(), WakeCounter::new());
     assert!(wakes.poll(&mut future).is_pending());
     waker.wake();
     send_batch(&simulated.broker, 0, 1000);
@@ -393,7 +393,7 @@ fn wakeup_coinciding_with_records_is_consumed() {
 
 #[test]
 fn fetcher_rejects_duplicate_and_unknown_partitions() {
-    let simulated = Simulated::with_topic(2, fast());
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
     let mut fetcher = fetcher(&simulated.broker, FetchOptions::new(), &[(0, 7)]);
     let again = simulated.broker.partition(&tp(0)).unwrap();
     let error = fetcher.add(Arc::clone(&again), 0).unwrap_err();
@@ -408,13 +408,13 @@ fn fetcher_rejects_duplicate_and_unknown_partitions() {
     fetcher.add(again, 0).unwrap();
     // The partition of a recreated topic can be added only after the old one is removed.
     simulated.broker.delete_topic("t").unwrap();
-    simulated.broker.create_topic("t", 1, fast()).unwrap();
+    simulated.broker.create_topic("t", 1, no_fsync()).unwrap();
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!(lens(&fetcher.fetch()), [None]);
-    let anew = simulated.broker.partition(&tp(0)).unwrap();
-    fetcher.add(Arc::clone(&anew), 0).unwrap_err();
+    let recreated = simulated.broker.partition(&tp(0)).unwrap();
+    fetcher.add(Arc::clone(&recreated), 0).unwrap_err();
     assert!(fetcher.remove(&tp(0)));
-    fetcher.add(anew, 0).unwrap();
+    fetcher.add(recreated, 0).unwrap();
     assert_eq!(lens(&fetcher.fetch()), [Some(1000)]);
 }
 
@@ -422,30 +422,30 @@ fn fetcher_rejects_duplicate_and_unknown_partitions() {
 fn fetcher_reads_every_record_once_in_order_under_load() {
     const PARTITIONS: i32 = 3;
     const BATCHES: i64 = 150;
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new());
-    broker.create_topic("t", PARTITIONS, fast().internal_segment_bytes(20_000).retention(None)).unwrap();
+    broker.create_topic("t", PARTITIONS, no_fsync().internal_segment_bytes(20_000).retention(None)).unwrap();
     thread::scope(|scope| {
         for is_async in [false, true] {
             let broker = &broker;
             scope.spawn(move || {
-                let places: Vec<_> = (0..PARTITIONS).map(|partition| (partition, 0)).collect();
+                let positions: Vec<_> = (0..PARTITIONS).map(|partition| (partition, 0)).collect();
                 let options = FetchOptions::new().min_bytes(1000).max_bytes(3000).max_wait(Duration::from_secs(60));
-                let mut fetcher = fetcher(broker, options, &places);
+                let mut fetcher = fetcher(broker, options, &positions);
                 let mut next = [0; PARTITIONS as usize];
                 while next.iter().sum::<i64>() < 10 * BATCHES * i64::from(PARTITIONS) {
-                    let answers = if is_async { block_on(fetcher.fetch_async()) } else { fetcher.fetch() };
+                    let results = if is_async { block_on(fetcher.fetch_async()) } else { fetcher.fetch() };
                     assert!(
-                        answers.iter().flatten().any(|fetched| !fetched.is_empty()),
+                        results.iter().flatten().any(|fetched| !fetched.is_empty()),
                         "the fetch timed out after a minute"
                     );
-                    for fetched in answers.iter().flatten() {
+                    for fetched in results.iter().flatten() {
                         let records = fetched.decode(true).unwrap();
                         let next = &mut next[fetched.partition().partition() as usize];
                         assert!(records.iter().map(|record| record.offset()).eq(*next..fetched.next_offset()));
                         *next = fetched.next_offset();
                     }
-                    go_on(&mut fetcher, &answers);
+                    advance(&mut fetcher, &results);
                 }
             });
         }
@@ -475,14 +475,14 @@ fn drop_of_replaced_waker_can_reenter_fetcher() {
     let (ended, has_ended) = std::sync::mpsc::channel();
     // A separate thread turns a deadlock into a test failure.
     thread::spawn(move || {
-        let simulated = Simulated::with_topic(1, fast());
+        let simulated = SimulatedBroker::with_topic(1, no_fsync());
         let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0)]);
         let waker = fetcher.waker();
         let mut future = fetcher.fetch_async();
         let first = Waker::from(Arc::new(WakesWhenDropped(waker)));
         assert!(Pin::new(&mut future).poll(&mut Context::from_waker(&first)).is_pending());
         drop(first); // the future now holds the last reference
-        let second = Wakes::new();
+        let second = WakeCounter::new();
         let mut is_pending = second.poll(&mut future).is_pending();
         if is_pending {
             is_pending = second.poll(&mut future).is_pending();

@@ -29,7 +29,7 @@ fn drop_cache(path: &Path) {
 const SEGMENT: &str = "t-0/00000000000000000000.log";
 
 /// Creates a cleanly closed log whose batches have ten records and about `batch` bytes each.
-fn closed(batch: usize) -> tempfile::TempDir {
+fn closed_log(batch: usize) -> tempfile::TempDir {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     let config = TopicConfig::new().durability(Durability::Os).segment_bytes(10 << 20);
@@ -61,13 +61,13 @@ fn batches(bytes: &[u8]) -> Vec<(i64, usize)> {
 
 /// Checks that a fetch of `bytes` reads nothing from the device if `is_cached` returned true. Batches have `batch`
 /// bytes.
-fn attack(batch: usize, bytes: usize) -> Result<(), String> {
+fn check_cached_fetch(batch: usize, bytes: usize) -> Result<(), String> {
     use std::os::unix::fs::FileExt;
-    let dir = closed(batch);
+    let dir = closed_log(batch);
     let path = dir.path().join(SEGMENT);
-    let places = batches(&std::fs::read(&path).unwrap());
-    let (offset, at) = places[places.len() / 2];
-    let before = places[places.len() / 2 - 1].1;
+    let positions = batches(&std::fs::read(&path).unwrap());
+    let (offset, at) = positions[positions.len() / 2];
+    let before = positions[positions.len() / 2 - 1].1;
     for entry in std::fs::read_dir(dir.path().join("t-0")).unwrap() {
         drop_cache(&entry.unwrap().path());
     }
@@ -111,7 +111,7 @@ fn fetch_reads_nothing_from_device_when_is_cached() {
         (500_000, 500_200),
         (900_000, 1 << 20),
     ] {
-        wrong.extend(attack(batch, bytes).err());
+        wrong.extend(check_cached_fetch(batch, bytes).err());
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

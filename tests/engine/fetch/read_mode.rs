@@ -5,18 +5,18 @@ use std::fs;
 use thalweg::{Broker, BrokerConfig, FetchOptions, Fetched, ReadMode, ReadOnlyBroker, TopicConfig};
 
 use crate::read_mode;
-use crate::support::{Store, all_values, fast, open, send_each, tp};
+use crate::support::{TestDir, all_values, no_fsync, open, send_each, tp};
 
 /// Returns the lines of `/proc/self/maps` for segments of `store`.
 #[cfg(target_os = "linux")]
-fn maps(store: &Store) -> Vec<String> {
+fn maps(store: &TestDir) -> Vec<String> {
     let dir = store.dir.path().to_str().unwrap().to_owned();
     let maps = fs::read_to_string("/proc/self/maps").unwrap();
     maps.lines().filter(|line| line.contains(&dir) && line.contains(".log")).map(str::to_owned).collect()
 }
 
 fn small() -> TopicConfig {
-    fast().internal_segment_bytes(600).index_interval_bytes(0)
+    no_fsync().internal_segment_bytes(600).index_interval_bytes(0)
 }
 
 fn fetch(broker: &Broker, offset: i64) -> Fetched {
@@ -26,26 +26,26 @@ fn fetch(broker: &Broker, offset: i64) -> Fetched {
 #[test]
 #[cfg(target_os = "linux")]
 fn segments_are_mapped_only_in_mmap_mode() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, small());
-    let is_right = |what: &str| {
+    let check_maps = |what: &str| {
         let maps = maps(&store);
         assert_eq!(maps.is_empty(), read_mode() == ReadMode::Pread, "{what}: {maps:?}");
     };
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
     let active = fetch(&broker, 49);
-    is_right("the active segment");
+    check_maps("the active segment");
     broker.close().unwrap();
     drop(active);
     assert_eq!(maps(&store), [""; 0], "all maps should be released");
 
     let broker = store.open();
     let sealed = fetch(&broker, 0);
-    is_right("sealed segments");
+    check_maps("sealed segments");
     assert_eq!(all_values(&broker).len(), 50);
     let partition = broker.partition(&tp(0)).unwrap();
     assert!(partition.list_offset(thalweg::OffsetSpec::MaxTimestamp).unwrap().is_some());
-    is_right("all of them");
+    check_maps("all of them");
     broker.close().unwrap();
     drop((sealed, partition));
     assert_eq!(maps(&store), [""; 0], "all maps should be released");
@@ -55,18 +55,18 @@ fn segments_are_mapped_only_in_mmap_mode() {
     let followed = reader.partition(&tp(0)).unwrap();
     let fetched = followed.fetch(0, &FetchOptions::new()).unwrap();
     assert_eq!(fetched.decode(true).unwrap().len(), 50);
-    is_right("a followed log");
+    check_maps("a followed log");
     fs::remove_file(store.dir.path().join(".kafka_cleanshutdown")).ok();
     drop((fetched, followed, reader, broker));
     let broker = store.open();
     assert_eq!(all_values(&broker).len(), 50);
-    is_right("after recovery");
+    check_maps("after recovery");
 }
 
 /// Uses both modes in one process, on one directory.
 #[test]
 fn both_read_modes_return_same_bytes() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, small());
     let values: Vec<_> = (0..50u8).map(|value| vec![value; 40]).collect();
     send_each(&broker, &values);
@@ -88,7 +88,7 @@ fn both_read_modes_return_same_bytes() {
 /// In `pread` mode the data is a copy, so it pins no disk space.
 #[test]
 fn fetched_data_outlives_segments_in_both_read_modes() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, small());
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
     let held = fetch(&broker, 0);
@@ -108,8 +108,8 @@ fn externally_truncated_segment_is_io_error_in_pread_mode() {
     if read_mode() == ReadMode::Mmap {
         return; // the process would get SIGBUS
     }
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..50u8).map(|value| [value; 400]));
     let file = fs::OpenOptions::new().write(true).open(store.file("00000000000000000000.log")).unwrap();
     let before = fs::read(store.file("00000000000000000000.log")).unwrap();

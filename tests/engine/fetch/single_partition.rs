@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use thalweg::{BrokerConfig, ErrorKind, FetchOptions, Fetched, Fetcher, Offset, Partition, TopicConfig};
 
-use crate::support::{Simulated, Wakes, parked, ready, send_batch, tp};
+use crate::support::{SimulatedBroker, WakeCounter, pending_fetch, ready, send_batch, tp};
 
 /// The end offset and size of each batch in the log. The batches hold offsets 0-9, 10-19 and 20-29.
 const BATCHES: [(Offset, usize); 3] = [(10, 1000), (20, 1000), (30, 5000)];
@@ -18,26 +18,26 @@ fn byte_end(batch: usize) -> usize {
 }
 
 /// A broker with [`BATCHES`] in partition `t-0`, and one more batch in `t-1`.
-struct Table {
-    simulated: Simulated,
+struct TestLog {
+    simulated: SimulatedBroker,
     partition: Arc<Partition>,
     /// All bytes of the log, as they were written.
     bytes: Vec<u8>,
     high_watermark: Offset,
 }
 
-impl Table {
+impl TestLog {
     fn new(segments: usize, broker: BrokerConfig, high_watermark: Offset, log_start: Offset) -> Self {
-        let simulated = Simulated::new(broker);
+        let simulated = SimulatedBroker::new(broker);
         // With two segments, the third batch does not fit after the first two.
         let topic = TopicConfig::new().internal_segment_bytes(if segments == 2 { 5000 } else { 1 << 20 });
         simulated.broker.create_topic("t", 2, topic).unwrap();
         send_batch(&simulated.broker, 1, 1000);
-        simulated.show();
+        simulated.sync_all();
         for (end, size) in BATCHES {
             send_batch(&simulated.broker, 0, size);
             if end == high_watermark {
-                simulated.show();
+                simulated.sync_all();
             }
         }
         let partition = simulated.broker.partition(&tp(0)).unwrap();
@@ -47,7 +47,7 @@ impl Table {
             fs::read(simulated.store.file(&format!("{base:020}.log"))).unwrap().into_iter().take(*size)
         };
         let bytes = files.iter().flat_map(batches);
-        let table = Table { bytes: bytes.collect(), simulated, partition, high_watermark };
+        let table = TestLog { bytes: bytes.collect(), simulated, partition, high_watermark };
         assert_eq!(table.bytes.len(), 7000);
         assert_eq!(table.simulated.broker.stats().segments, segments + 1);
         assert_eq!(table.partition.log_end().unwrap(), 30);
@@ -61,9 +61,9 @@ impl Table {
         let mut fetcher = Fetcher::new(FetchOptions::new().max_partition_bytes(cap));
         fetcher.add(self.simulated.broker.partition(&tp(1)).unwrap(), 0).unwrap();
         fetcher.add(Arc::clone(&self.partition), offset).unwrap();
-        let mut answers = fetcher.fetch();
-        assert!(!answers[0].as_ref().unwrap().is_empty());
-        answers.remove(1)
+        let mut results = fetcher.fetch();
+        assert!(!results[0].as_ref().unwrap().is_empty());
+        results.remove(1)
     }
 
     fn fetch(&self, offset: Offset, cap: usize, is_first: bool) -> thalweg::Result<Fetched> {
@@ -73,15 +73,15 @@ impl Table {
 
     /// Fetches and compares every property of the result with `expected`.
     fn check(&self, row: &str, offset: Offset, cap: usize, is_first: bool, expected: &Expected) {
-        let answer = self.fetch(offset, cap, is_first);
+        let result = self.fetch(offset, cap, is_first);
         let log_start = self.partition.log_start().unwrap();
-        match (answer, expected) {
+        match (result, expected) {
             (Ok(fetched), Bytes(range)) => {
                 let bytes: Vec<u8> = fetched.slices().flatten().collect();
                 assert!(bytes == self.bytes[range.clone()], "{row}: {} bytes, not {range:?}", bytes.len());
                 assert_eq!((fetched.len(), fetched.is_empty()), (range.len(), range.is_empty()), "{row}");
-                let behind = BATCHES.iter().enumerate().find(|(batch, _)| byte_end(*batch) == range.end);
-                let next = if range.is_empty() { offset } else { behind.unwrap().1.0 };
+                let last_batch = BATCHES.iter().enumerate().find(|(batch, _)| byte_end(*batch) == range.end);
+                let next = if range.is_empty() { offset } else { last_batch.unwrap().1.0 };
                 assert_eq!((fetched.offset(), fetched.next_offset()), (offset, next), "{row}");
                 assert_eq!((fetched.high_watermark(), fetched.log_start()), (self.high_watermark, log_start), "{row}");
                 // Decoding skips the records below the offset, and returns all the others.
@@ -93,7 +93,7 @@ impl Table {
                 let kind = ErrorKind::OffsetOutOfRange { requested: offset, log_start, high_watermark, log_end };
                 assert_eq!((error.kind(), error.partition()), (&kind, Some(&tp(0))), "{row}");
             }
-            (answer, _) => panic!("{row}: {answer:?} instead of {expected:?}"),
+            (result, _) => panic!("{row}: {result:?} instead of {expected:?}"),
         }
     }
 }
@@ -112,7 +112,7 @@ const NOTHING: Expected = Bytes(0..0);
 /// Byte limits for rows whose result does not depend on the limit.
 const ANY: &[usize] = &[0, 1, 999, 1000, 4999, 5000, 1 << 20, usize::MAX];
 
-struct Row {
+struct FetchCase {
     offsets: &'static [Offset],
     caps: &'static [usize],
     is_first: bool,
@@ -124,8 +124,8 @@ struct Row {
 }
 
 /// Returns the table of requests and expected results, for batches of 1000, 1000 and 5000 bytes.
-fn rows() -> Vec<Row> {
-    let row = |offsets, caps, is_first, high_watermark, log_start, expected| Row {
+fn rows() -> Vec<FetchCase> {
+    let row = |offsets, caps, is_first, high_watermark, log_start, expected| FetchCase {
         offsets,
         caps,
         is_first,
@@ -134,7 +134,7 @@ fn rows() -> Vec<Row> {
         expected,
         waits: false,
     };
-    let waits = |row| Row { waits: true, ..row };
+    let waits = |row| FetchCase { waits: true, ..row };
     vec![
         row(&[0], &[1500], true, 30, 0, Bytes(0..1000)),
         row(&[5], &[2000], true, 30, 0, Bytes(0..2000)),
@@ -154,19 +154,26 @@ fn rows() -> Vec<Row> {
 #[test]
 fn fetch_matches_case_table_in_one_and_two_segments() {
     for (segments, row) in [1, 2].into_iter().flat_map(|segments| rows().into_iter().map(move |row| (segments, row))) {
-        let table = Table::new(segments, BrokerConfig::new(), row.high_watermark, row.log_start);
+        let table = TestLog::new(segments, BrokerConfig::new(), row.high_watermark, row.log_start);
         for (offset, cap) in row.offsets.iter().flat_map(|offset| row.caps.iter().map(move |cap| (*offset, *cap))) {
             let name = format!("{segments} segments, {offset} with {cap}, to {}", row.high_watermark);
             table.check(&name, offset, cap, row.is_first, &row.expected);
             if row.waits {
-                let _ = parked(&table.partition, offset, FetchOptions::new().max_partition_bytes(cap));
+                let _ = pending_fetch(&table.partition, offset, FetchOptions::new().max_partition_bytes(cap));
             }
         }
     }
 }
 
 /// Computes the expected result of a fetch from [`BATCHES`].
-fn model(table: &Table, log_start: Offset, offset: Offset, cap: usize, is_first: bool, one_segment: bool) -> Expected {
+fn model(
+    table: &TestLog,
+    log_start: Offset,
+    offset: Offset,
+    cap: usize,
+    is_first: bool,
+    one_segment: bool,
+) -> Expected {
     if offset < log_start || 30 < offset {
         return OutOfRange;
     }
@@ -193,7 +200,7 @@ fn check_all(segments: usize, crosses_segments: bool) {
                 continue; // the first segment is deleted, which is the one-segment case
             }
             let config = BrokerConfig::new().fetch_cross_segments(crosses_segments);
-            let table = Table::new(segments, config, high_watermark, log_start);
+            let table = TestLog::new(segments, config, high_watermark, log_start);
             for offset in -1..=31 {
                 for cap in [0, 1, 999, 1000, 1001, 1999, 2000, 4999, 5000, 6000, 6999, 7000, usize::MAX] {
                     for is_first in [true, false] {
@@ -222,7 +229,7 @@ fn fetch_matches_model_across_two_segments() {
 #[test]
 fn fetch_stops_at_segment_end_when_crossing_is_disabled() {
     check_all(2, false);
-    let table = Table::new(2, BrokerConfig::new().fetch_cross_segments(false), 30, 0);
+    let table = TestLog::new(2, BrokerConfig::new().fetch_cross_segments(false), 30, 0);
     table.check("to the end of the segment", 0, usize::MAX, true, &Bytes(0..2000));
     table.check("then the next one", 20, usize::MAX, true, &Bytes(2000..7000));
 }
@@ -230,15 +237,15 @@ fn fetch_stops_at_segment_end_when_crossing_is_disabled() {
 #[test]
 fn broker_fetch_max_bytes_caps_every_fetch() {
     for (limit, expected) in [(1024, 1000), (2047, 2000), (6999, 2000), (7000, 7000)] {
-        let table = Table::new(1, BrokerConfig::new().fetch_max_bytes(limit), 30, 0);
+        let table = TestLog::new(1, BrokerConfig::new().fetch_max_bytes(limit), 30, 0);
         assert_eq!(table.partition.fetch(0, &FetchOptions::new()).unwrap().len(), expected, "limit {limit}");
         // The first batch is always returned.
         assert_eq!(table.partition.fetch(20, &FetchOptions::new()).unwrap().len(), 5000, "limit {limit}");
         // `min_bytes` is capped too, so the fetch does not wait for bytes that it could never return.
         let options = FetchOptions::new().min_bytes(usize::MAX).max_wait(Duration::MAX);
         let mut future = table.partition.fetch_async(0, &options);
-        ready(Wakes::new().poll(&mut future)).unwrap();
+        ready(WakeCounter::new().poll(&mut future)).unwrap();
     }
-    let table = Table::new(1, BrokerConfig::new(), 30, 0);
-    let _ = parked(&table.partition, 0, FetchOptions::new().min_bytes(usize::MAX));
+    let table = TestLog::new(1, BrokerConfig::new(), 30, 0);
+    let _ = pending_fetch(&table.partition, 0, FetchOptions::new().min_bytes(usize::MAX));
 }

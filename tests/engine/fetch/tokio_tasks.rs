@@ -6,7 +6,7 @@ use std::time::Duration;
 use thalweg::{Broker, FetchFuture, FetchOptions, Fetcher, FetcherFuture, Offset, Partition};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::support::{Store, fast, send_batch, tp};
+use crate::support::{TestDir, no_fsync, send_batch, tp};
 
 /// Returns a runtime that runs on the test's thread.
 fn on_one_thread() -> Runtime {
@@ -21,8 +21,8 @@ fn waiting() -> FetchOptions {
     FetchOptions::new().max_wait(Duration::MAX)
 }
 
-fn with_partition(store: &Store) -> (Arc<Broker>, Arc<Partition>) {
-    let broker = store.open_with_topic(3, fast().internal_segment_bytes(50_000).retention(None));
+fn with_partition(store: &TestDir) -> (Arc<Broker>, Arc<Partition>) {
+    let broker = store.open_with_topic(3, no_fsync().internal_segment_bytes(50_000).retention(None));
     let partition = broker.partition(&tp(0)).unwrap();
     (Arc::new(broker), partition)
 }
@@ -40,7 +40,7 @@ fn fetch_futures_are_send() {
 
 #[test]
 fn cancelled_fetch_loses_no_records() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, partition) = with_partition(&store);
     on_one_thread().block_on(async {
         for round in 0..100 {
@@ -65,7 +65,7 @@ fn cancelled_fetch_loses_no_records() {
 
 #[test]
 fn fetcher_keeps_positions_and_order_after_cancellation() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, _) = with_partition(&store);
     let mut fetcher = Fetcher::new(waiting().min_bytes(1500));
     for number in 0..3 {
@@ -80,16 +80,16 @@ fn fetcher_keeps_positions_and_order_after_cancellation() {
             }
             send_batch(&broker, 1, 1000);
         }
-        let answers = fetcher.fetch_async().await;
-        assert_eq!(answers.iter().map(|answer| answer.as_ref().unwrap().len()).collect::<Vec<_>>(), [0, 2000, 0]);
+        let results = fetcher.fetch_async().await;
+        assert_eq!(results.iter().map(|result| result.as_ref().unwrap().len()).collect::<Vec<_>>(), [0, 2000, 0]);
     });
 }
 
 #[test]
 fn waiting_tasks_complete_on_wakeup_topic_deletion_and_close() {
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, partition) = with_partition(&store);
-    broker.create_topic("other", 1, fast()).unwrap();
+    broker.create_topic("other", 1, no_fsync()).unwrap();
     let other = broker.partition(&thalweg::TopicPartition::new("other", 0)).unwrap();
     let mut fetcher = Fetcher::new(waiting());
     fetcher.add(Arc::clone(&partition), 0).unwrap();
@@ -112,10 +112,10 @@ fn waiting_tasks_complete_on_wakeup_topic_deletion_and_close() {
 #[test]
 fn every_concurrent_task_reads_all_records_in_order() {
     const BATCHES: usize = 200;
-    let store = Store::new();
+    let store = TestDir::new();
     let (broker, partition) = with_partition(&store);
     on_threads().block_on(async {
-        let read = |min_bytes: usize, gives_up: bool| {
+        let read = |min_bytes: usize, cancels: bool| {
             let partition = Arc::clone(&partition);
             async move {
                 let (mut offset, end): (Offset, _) = (0, 10 * BATCHES as Offset);
@@ -124,7 +124,7 @@ fn every_concurrent_task_reads_all_records_in_order() {
                     let fetch = partition.fetch_async(offset, &waiting().min_bytes(min_bytes.min(left)));
                     let fetched = tokio::select! {
                         fetched = fetch => fetched.unwrap(),
-                        () = tokio::task::yield_now(), if gives_up => continue,
+                        () = tokio::task::yield_now(), if cancels => continue,
                     };
                     assert!(min_bytes.min(left) <= fetched.len());
                     let records = fetched.decode(true).unwrap();
@@ -134,7 +134,7 @@ fn every_concurrent_task_reads_all_records_in_order() {
             }
         };
         let readers: Vec<_> = [(1, false), (1, true), (2500, false), (2500, true), (20_000, false)]
-            .map(|(min_bytes, gives_up)| tokio::spawn(read(min_bytes, gives_up)))
+            .map(|(min_bytes, cancels)| tokio::spawn(read(min_bytes, cancels)))
             .into();
         let writer = tokio::task::spawn_blocking({
             let broker = Arc::clone(&broker);

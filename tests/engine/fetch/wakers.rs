@@ -14,7 +14,7 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn dir() -> tempfile::TempDir {
     let memory = std::path::Path::new("/dev/shm");
@@ -35,22 +35,22 @@ fn wait(millis: u64) -> FetchOptions {
 }
 
 /// A waker that calls a closure on every wake-up.
-struct Does<F: Fn() + Send + Sync>(F);
+struct FnWaker<F: Fn() + Send + Sync>(F);
 
-impl<F: Fn() + Send + Sync + 'static> Wake for Does<F> {
+impl<F: Fn() + Send + Sync + 'static> Wake for FnWaker<F> {
     fn wake(self: Arc<Self>) {
         (self.0)();
     }
 }
 
-fn does(run: impl Fn() + Send + Sync + 'static) -> Waker {
-    Waker::from(Arc::new(Does(run)))
+fn waker_fn(run: impl Fn() + Send + Sync + 'static) -> Waker {
+    Waker::from(Arc::new(FnWaker(run)))
 }
 
-fn tells() -> (Waker, Receiver<()>) {
+fn channel_waker() -> (Waker, Receiver<()>) {
     let (sender, receiver): (Sender<()>, _) = channel();
     let sender = Mutex::new(sender);
-    (does(move || _ = sender.lock().unwrap().send(())), receiver)
+    (waker_fn(move || _ = sender.lock().unwrap().send(())), receiver)
 }
 
 fn poll<F: Future + Unpin>(future: &mut F, waker: &Waker) -> Poll<F::Output> {
@@ -66,11 +66,11 @@ fn send(broker: &Broker, partition: i32) {
 fn panicking_waker_does_not_block_other_fetch_deadlines() {
     let (_dir, _broker, partitions) = open(1);
     let mut bad = partitions[0].fetch_async(0, &wait(50));
-    assert!(poll(&mut bad, &does(|| panic!("a waker that panics"))).is_pending());
-    let (waker, woken) = tells();
+    assert!(poll(&mut bad, &waker_fn(|| panic!("a waker that panics"))).is_pending());
+    let (waker, woken) = channel_waker();
     let mut good = partitions[0].fetch_async(0, &wait(200));
     assert!(poll(&mut good, &waker).is_pending());
-    woken.recv_timeout(PATIENCE).expect("the other fetch should time out");
+    woken.recv_timeout(TIMEOUT).expect("the other fetch should time out");
     assert!(matches!(poll(&mut good, &waker), Poll::Ready(Ok(fetched)) if fetched.is_empty()));
 }
 
@@ -78,12 +78,12 @@ fn panicking_waker_does_not_block_other_fetch_deadlines() {
 fn panicking_waker_does_not_block_other_wakeups_on_append() {
     let (_dir, broker, partitions) = open(1);
     let mut bad = partitions[0].fetch_async(0, &wait(10_000));
-    assert!(poll(&mut bad, &does(|| panic!("a waker that panics"))).is_pending());
-    let (waker, woken) = tells();
+    assert!(poll(&mut bad, &waker_fn(|| panic!("a waker that panics"))).is_pending());
+    let (waker, woken) = channel_waker();
     let mut good = partitions[0].fetch_async(0, &wait(10_000));
     assert!(poll(&mut good, &waker).is_pending());
     send(&broker, 0);
-    woken.recv_timeout(PATIENCE).unwrap();
+    woken.recv_timeout(TIMEOUT).unwrap();
     assert!(matches!(poll(&mut good, &waker), Poll::Ready(Ok(_))));
     assert!(matches!(poll(&mut bad, &waker), Poll::Ready(Ok(_))));
 }
@@ -105,10 +105,10 @@ fn waker_panicking_on_drop_does_not_block_other_fetch_deadlines() {
     let (_dir, _broker, partitions) = open(1);
     let mut bad = partitions[0].fetch_async(0, &wait(50));
     assert!(poll(&mut bad, &Waker::from(Arc::new(Drops))).is_pending());
-    let (waker, woken) = tells();
+    let (waker, woken) = channel_waker();
     let mut good = partitions[0].fetch_async(0, &wait(200));
     assert!(poll(&mut good, &waker).is_pending());
-    woken.recv_timeout(PATIENCE).expect("the other fetch should time out");
+    woken.recv_timeout(TIMEOUT).expect("the other fetch should time out");
 }
 
 /// Combines each action inside `wake` with each event that wakes a fetch.
@@ -117,15 +117,15 @@ fn waker_can_reenter_broker_from_every_wakeup_source() {
     for act in
         ["append", "fetch", "drop itself", "drop another", "close", "delete", "create", "interrupt", "poll itself"]
     {
-        for place in ["append", "deadline", "delete", "delete records", "close", "drop"] {
-            once(act, place);
+        for source in ["append", "deadline", "delete", "delete records", "close", "drop"] {
+            check_reentry(act, source);
         }
     }
 }
 
 type Slot = Arc<Mutex<Option<FetchFuture>>>;
 
-fn once(act: &'static str, place: &'static str) {
+fn check_reentry(act: &'static str, source: &'static str) {
     let (done, is_done) = channel();
     let thread = std::thread::spawn(move || {
         let (_dir, broker, partitions) = open(2);
@@ -134,12 +134,12 @@ fn once(act: &'static str, place: &'static str) {
         let producer = broker.producer(ProducerConfig::new().max_block(Duration::ZERO)).unwrap();
         let broker = Arc::new(Mutex::new(Some(Arc::new(broker))));
         let (slot, other): (Slot, Slot) = (Arc::default(), Arc::default());
-        let (told, is_told) = channel();
-        let told = Mutex::new(told);
+        let (woken_tx, woken_rx) = channel();
+        let woken_tx = Mutex::new(woken_tx);
         let waker = {
             let (broker, slot, other, partition) =
                 (Arc::clone(&broker), Arc::clone(&slot), Arc::clone(&other), Arc::clone(&partitions[1]));
-            does(move || {
+            waker_fn(move || {
                 match act {
                     "append" => {
                         if let Ok(ack) = producer.send(ProducerRecord::new("t", "again").partition(1)) {
@@ -166,10 +166,10 @@ fn once(act: &'static str, place: &'static str) {
                         }
                     }
                 }
-                let _ = told.lock().unwrap().send(());
+                let _ = woken_tx.lock().unwrap().send(());
             })
         };
-        let mut future = partitions[0].fetch_async(0, &wait(if place == "deadline" { 30 } else { 60_000 }));
+        let mut future = partitions[0].fetch_async(0, &wait(if source == "deadline" { 30 } else { 60_000 }));
         assert!(poll(&mut future, &waker).is_pending());
         *slot.lock().unwrap() = Some(future);
         let mut second = partitions[0].fetch_async(0, &wait(60_000));
@@ -177,7 +177,7 @@ fn once(act: &'static str, place: &'static str) {
         *other.lock().unwrap() = Some(second);
         drop(waker);
         let handle = broker.lock().unwrap().clone();
-        match place {
+        match source {
             "append" => {
                 let handle = handle.unwrap();
                 let another = handle.producer(ProducerConfig::new().max_block(Duration::ZERO)).unwrap();
@@ -199,18 +199,18 @@ fn once(act: &'static str, place: &'static str) {
                 let taken = broker.lock().unwrap().take();
                 if let Some(broker) = taken {
                     match Arc::try_unwrap(broker) {
-                        Ok(broker) if place == "close" => _ = broker.close(),
+                        Ok(broker) if source == "close" => _ = broker.close(),
                         other => drop(other),
                     }
                 }
             }
         }
-        is_told.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("{act} in {place}: not woken"));
+        woken_rx.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{act} in {source}: not woken"));
         done.send(()).unwrap();
         drop((slot, other, fetcher));
     });
-    if is_done.recv_timeout(2 * PATIENCE).is_err() {
-        assert!(thread.is_finished(), "{act} in {place} hangs");
+    if is_done.recv_timeout(2 * TIMEOUT).is_err() {
+        assert!(thread.is_finished(), "{act} in {source} hangs");
         thread.join().unwrap();
     }
 }
@@ -219,9 +219,9 @@ fn once(act: &'static str, place: &'static str) {
 fn completed_fetch_future_can_be_polled_again() {
     let (_dir, broker, partitions) = open(1);
     let mut future = partitions[0].fetch_async(0, &wait(20));
-    let (waker, woken) = tells();
+    let (waker, woken) = channel_waker();
     assert!(poll(&mut future, &waker).is_pending());
-    woken.recv_timeout(PATIENCE).unwrap();
+    woken.recv_timeout(TIMEOUT).unwrap();
     for _ in 0..10 {
         assert!(poll(&mut future, &waker).is_ready());
     }
@@ -248,7 +248,7 @@ fn fetcher_works_after_its_futures_are_leaked() {
         assert!(poll(&mut future, Waker::noop()).is_pending());
         std::mem::forget(future);
     }
-    let (waker, woken) = tells();
+    let (waker, woken) = channel_waker();
     let mut future = fetcher.fetch_async();
     assert!(poll(&mut future, &waker).is_pending());
     send(&broker, 0);
@@ -258,8 +258,8 @@ fn fetcher_works_after_its_futures_are_leaked() {
     }
     send(&broker, 1);
     send(&broker, 1);
-    woken.recv_timeout(PATIENCE).unwrap();
-    assert!(matches!(poll(&mut future, &waker), Poll::Ready(answers) if answers.len() == 2));
+    woken.recv_timeout(TIMEOUT).unwrap();
+    assert!(matches!(poll(&mut future, &waker), Poll::Ready(results) if results.len() == 2));
     std::mem::forget(partitions[0].fetch_async(1, &wait(50)));
 }
 
@@ -307,16 +307,16 @@ fn fetcher_spanning_two_brokers_wakes_when_either_closes() {
         assert!(fetcher.add(Arc::clone(&twos[0]), 0).is_err());
         two.create_topic("u", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
         fetcher.add(two.partition(&TopicPartition::new("u", 0)).unwrap(), 0).unwrap();
-        let (waker, woken) = tells();
+        let (waker, woken) = channel_waker();
         let mut future = fetcher.fetch_async();
         assert!(poll(&mut future, &waker).is_pending());
         let (closed, _other) = if closes == 0 { (one, two) } else { (two, one) };
         closed.close().unwrap();
-        woken.recv_timeout(PATIENCE).unwrap();
-        let Poll::Ready(answers) = poll(&mut future, &waker) else {
+        woken.recv_timeout(TIMEOUT).unwrap();
+        let Poll::Ready(results) = poll(&mut future, &waker) else {
             panic!("the fetch should complete when a broker closes")
         };
-        assert_eq!(answers.iter().filter(|answer| answer.is_err()).count(), 1);
+        assert_eq!(results.iter().filter(|answer| answer.is_err()).count(), 1);
         drop(future);
     }
 }
@@ -346,13 +346,13 @@ fn huge_max_wait_neither_expires_nor_spins() {
         let (len, ticks) = thread.join().unwrap();
         assert!(0 < len && ticks < 10, "{wait:?} used {ticks} hundredths of a second of CPU time");
         // The same for a future, whose deadline the timer thread tracks.
-        let (waker, woken) = tells();
+        let (waker, woken) = channel_waker();
         let mut future = partitions[0].fetch_async(1, &FetchOptions::new().max_wait(wait));
         assert!(poll(&mut future, &waker).is_pending());
         assert!(woken.recv_timeout(Duration::from_millis(100)).is_err(), "{wait:?} expired immediately");
         let mut short = partitions[0].fetch_async(1, &self::wait(50));
         assert!(poll(&mut short, &waker).is_pending());
-        woken.recv_timeout(PATIENCE).expect("the shorter wait should expire");
+        woken.recv_timeout(TIMEOUT).expect("the shorter wait should expire");
         assert!(poll(&mut short, &waker).is_ready());
     }
 }
@@ -389,7 +389,7 @@ fn waker_clone_can_reenter_fetcher() {
         _ = poll(&mut future, &waker);
         done.send(()).unwrap();
     });
-    is_done.recv_timeout(PATIENCE).expect("the poll should not deadlock");
+    is_done.recv_timeout(TIMEOUT).expect("the poll should not deadlock");
 }
 
 #[test]
@@ -425,14 +425,14 @@ fn dropping_futures_during_wakeups_leaves_partition_usable() {
                     }
                     let mut together = fetcher.fetch_async();
                     let at = partitions[round as usize % 2].high_watermark().unwrap();
-                    let mut alone = partitions[round as usize % 2].fetch_async(at, &wait(round % 3));
+                    let mut single_fetch = partitions[round as usize % 2].fetch_async(at, &wait(round % 3));
                     _ = poll(&mut together, Waker::noop());
-                    _ = poll(&mut alone, Waker::noop());
+                    _ = poll(&mut single_fetch, Waker::noop());
                     if round.is_multiple_of(3) {
                         std::thread::yield_now();
                     }
                     if round.is_multiple_of(1000) {
-                        std::mem::forget(alone);
+                        std::mem::forget(single_fetch);
                     }
                     _ = poll(&mut together, Waker::noop());
                 }
@@ -443,10 +443,10 @@ fn dropping_futures_during_wakeups_leaves_partition_usable() {
         }
         ended.store(true, std::sync::atomic::Ordering::Relaxed);
     });
-    let (waker, woken) = tells();
+    let (waker, woken) = channel_waker();
     let at = partitions[0].high_watermark().unwrap();
     let mut future = partitions[0].fetch_async(at, &wait(60_000));
     assert!(poll(&mut future, &waker).is_pending());
     send(&broker, 0);
-    woken.recv_timeout(PATIENCE).unwrap();
+    woken.recv_timeout(TIMEOUT).unwrap();
 }

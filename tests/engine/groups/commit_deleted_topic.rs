@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Consumer, ConsumerConfig, Error, ErrorKind, ProducerRecord, Result, TopicPartition};
 
-use crate::support::{Store, consumer, fast, poll_values, producer, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, poll_values, producer, send_each, tp};
 
 fn names() -> [TopicPartition; 2] {
     [TopicPartition::new("gone", 0), tp(0)]
@@ -30,13 +30,13 @@ fn every_commit_method_commits_topics_that_still_exist() {
         (woken, false, false),
         (Consumer::close, true, false),
     ];
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["v"]);
     for is_recreated in [false, true] {
         for (number, (commit, is_automatic, is_reported)) in paths.into_iter().enumerate() {
             let group = format!("{number}-{is_recreated}");
-            broker.create_topic("gone", 1, fast()).unwrap();
+            broker.create_topic("gone", 1, no_fsync()).unwrap();
             producer(&broker).send(ProducerRecord::new("gone", "v")).unwrap().wait().unwrap();
             let config = ConsumerConfig::new().group_id(&group).auto_offset_reset(AutoOffsetReset::Earliest);
             let config = config.enable_auto_commit(is_automatic).auto_commit_interval(Duration::from_secs(3600));
@@ -45,7 +45,7 @@ fn every_commit_method_commits_topics_that_still_exist() {
             assert_eq!(poll_values(&mut reader, 2).len(), 2);
             broker.delete_topic("gone").unwrap();
             if is_recreated {
-                broker.create_topic("gone", 1, fast()).unwrap();
+                broker.create_topic("gone", 1, no_fsync()).unwrap();
             }
 
             let outcome = commit(reader);

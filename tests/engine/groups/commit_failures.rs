@@ -10,8 +10,8 @@ use thalweg::{
     RebalanceListener, TopicPartition,
 };
 
-use crate::groups::rebalance::{SECOND, Told, config, member, settle};
-use crate::support::{Simulated, Wakes, block_on, consumer, fast, producer, ready, send_each, tp};
+use crate::groups::rebalance::{ListenerLog, SECOND, config, member, poll_until_stable};
+use crate::support::{SimulatedBroker, WakeCounter, block_on, consumer, no_fsync, producer, ready, send_each, tp};
 
 /// A transient error.
 const ENOMEM: i32 = 12;
@@ -29,7 +29,7 @@ fn committed(broker: &Broker, partitions: &[TopicPartition]) -> Vec<Option<Offse
     committed.into_iter().map(|(_, committed)| committed.map(|committed| committed.offset())).collect()
 }
 
-fn polled(consumer: &mut Consumer) -> usize {
+fn poll_count(consumer: &mut Consumer) -> usize {
     consumer.poll(Duration::ZERO).unwrap().len()
 }
 
@@ -37,18 +37,18 @@ fn polled(consumer: &mut Consumer) -> usize {
 fn close_during_rebalance_commits_retained_partitions() {
     // The group waits either for members to join or for the leader's assignment.
     for is_complete in [false, true] {
-        let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
+        let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(4, no_fsync());
         let config = config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]);
-        let (config, told) = (config.enable_auto_commit(true), Told::default());
-        let mut leader = member(broker, "a", &config, &told);
-        let mut other = member(broker, "b", &config, &told);
-        settle(&mut [&mut leader, &mut other]);
-        let mut new = member(broker, "c", &config, &told);
-        polled(&mut new);
-        polled(&mut other);
+        let (config, events) = (config.enable_auto_commit(true), ListenerLog::default());
+        let mut leader = member(broker, "a", &config, &events);
+        let mut other = member(broker, "b", &config, &events);
+        poll_until_stable(&mut [&mut leader, &mut other]);
+        let mut new = member(broker, "c", &config, &events);
+        poll_count(&mut new);
+        poll_count(&mut other);
         let kept = other.assignment();
         send_to_each(broker, 4);
-        assert_eq!(polled(&mut other), 2);
+        assert_eq!(poll_count(&mut other), 2);
         if is_complete {
             leader.poll(Duration::ZERO).unwrap(); // rejoins, and assigns now or in its next poll
         }
@@ -62,18 +62,18 @@ fn close_during_rebalance_commits_retained_partitions() {
 
 #[test]
 fn leader_closing_before_assignment_commits_retained_partitions() {
-    let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(4, no_fsync());
     let config = config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]);
-    let (config, told) = (config.enable_auto_commit(true), Told::default());
-    let mut leader = member(broker, "a", &config, &told);
-    let mut other = member(broker, "b", &config, &told);
-    settle(&mut [&mut leader, &mut other]);
-    let mut new = member(broker, "c", &config, &told);
-    polled(&mut new);
-    polled(&mut leader);
+    let (config, events) = (config.enable_auto_commit(true), ListenerLog::default());
+    let mut leader = member(broker, "a", &config, &events);
+    let mut other = member(broker, "b", &config, &events);
+    poll_until_stable(&mut [&mut leader, &mut other]);
+    let mut new = member(broker, "c", &config, &events);
+    poll_count(&mut new);
+    poll_count(&mut leader);
     let kept = leader.assignment();
     send_to_each(broker, 4);
-    assert_eq!(polled(&mut leader), 2);
+    assert_eq!(poll_count(&mut leader), 2);
     other.poll(Duration::ZERO).unwrap(); // the last to rejoin, so the group now waits for its leader
     leader.close().unwrap();
     assert_eq!(committed(broker, &kept), [Some(1), Some(1)]);
@@ -84,19 +84,19 @@ fn commit_error_after_close_is_not_retriable() {
     let ends: [fn(Consumer); 3] =
         [|consumer| consumer.close().unwrap(), |consumer| block_on(consumer.close_async()).unwrap(), drop];
     for end in ends {
-        let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+        let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
         let config = config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]);
-        let told = Told::default();
-        let mut late = member(broker, "a", &config, &told);
-        let mut consumer = member(broker, "b", &config, &told);
-        settle(&mut [&mut late, &mut consumer]);
-        let mut new = member(broker, "c", &config, &told);
-        assert_eq!((polled(&mut new), polled(&mut consumer)), (0, 0)); // the group waits for `late`
+        let events = ListenerLog::default();
+        let mut late = member(broker, "a", &config, &events);
+        let mut consumer = member(broker, "b", &config, &events);
+        poll_until_stable(&mut [&mut late, &mut consumer]);
+        let mut new = member(broker, "c", &config, &events);
+        assert_eq!((poll_count(&mut new), poll_count(&mut consumer)), (0, 0)); // the group waits for `late`
         let [waited_for, awaited, called] = [(); 3].map(|()| consumer.commit_async());
-        let refusal = waited_for.try_wait().unwrap().unwrap_err();
-        assert_eq!(refusal.kind(), &ErrorKind::RetriableCommitFailed);
-        assert!(refusal.to_string().contains("poll, then commit again"), "{refusal}");
-        polled(&mut consumer); // the commits still cannot complete in this poll
+        let retriable = waited_for.try_wait().unwrap().unwrap_err();
+        assert_eq!(retriable.kind(), &ErrorKind::RetriableCommitFailed);
+        assert!(retriable.to_string().contains("poll, then commit again"), "{retriable}");
+        poll_count(&mut consumer); // the commits still cannot complete in this poll
         let (sender, outcomes) = std::sync::mpsc::channel();
         called.on_complete(move |_, _, outcome| sender.send(outcome).unwrap());
         end(consumer);
@@ -109,9 +109,9 @@ fn commit_error_after_close_is_not_retriable() {
 }
 
 /// A listener that commits both revoked and lost partitions, and records the outcomes.
-struct Commits(Arc<std::sync::Mutex<Vec<String>>>);
+struct CommitOnRevoke(Arc<std::sync::Mutex<Vec<String>>>);
 
-impl RebalanceListener for Commits {
+impl RebalanceListener for CommitOnRevoke {
     fn on_partitions_revoked(&mut self, rebalance: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
         let outcomes = [rebalance.commit_sync(), rebalance.commit_sync_offsets(&[(tp(0), 1.into())])];
         self.0
@@ -124,51 +124,51 @@ impl RebalanceListener for Commits {
 
 #[test]
 fn commit_of_lost_partitions_is_rejected() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     send_each(broker, ["a"]);
-    let told = Arc::default();
+    let events = Arc::default();
     let mut consumer = broker.consumer(config()).unwrap();
-    consumer.subscribe_with(&["t"], Commits(Arc::clone(&told))).unwrap();
-    assert_eq!(polled(&mut consumer), 1);
+    consumer.subscribe_with(&["t"], CommitOnRevoke(Arc::clone(&events))).unwrap();
+    assert_eq!(poll_count(&mut consumer), 1);
     broker.remove_group_members("g", None).unwrap();
-    assert_eq!(polled(&mut consumer), 1, "the consumer should have rejoined");
+    assert_eq!(poll_count(&mut consumer), 1, "the consumer should have rejoined");
     let lost = "group g rejected the offset commit: the partitions were lost, and may already belong to other members";
-    assert_eq!(std::mem::take(&mut *told.lock().unwrap()), [lost; 2]);
+    assert_eq!(std::mem::take(&mut *events.lock().unwrap()), [lost; 2]);
     assert_eq!(committed(broker, &[tp(0)]), [None]);
     consumer.close().unwrap();
-    assert_eq!(*told.lock().unwrap(), ["ok"; 2]);
+    assert_eq!(*events.lock().unwrap(), ["ok"; 2]);
 }
 
 #[test]
 fn commit_failed_message_states_its_cause() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let broker = &simulated.broker;
-    let why = |consumer: &mut Consumer| {
+    let commit_error = |consumer: &mut Consumer| {
         let error = consumer.commit_sync_offsets(&[(tp(0), 0.into())]).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::CommitFailed { .. }), "{error}");
         error.to_string()
     };
     let mut stuck = broker.consumer(config().max_poll_interval(60 * SECOND)).unwrap();
     stuck.subscribe(&["t"]).unwrap();
-    assert!(why(&mut stuck).contains("has not polled since it subscribed"));
-    polled(&mut stuck);
+    assert!(commit_error(&mut stuck).contains("has not polled since it subscribed"));
+    poll_count(&mut stuck);
     let mut outsider = broker.consumer(config()).unwrap();
     outsider.assign(&[tp(0)]).unwrap();
-    assert!(why(&mut outsider).contains("assigns its partitions manually"));
-    simulated.pass(61 * SECOND);
-    assert!(why(&mut stuck).contains("max.poll.interval.ms"));
-    polled(&mut stuck);
+    assert!(commit_error(&mut outsider).contains("assigns its partitions manually"));
+    simulated.advance(61 * SECOND);
+    assert!(commit_error(&mut stuck).contains("max.poll.interval.ms"));
+    poll_count(&mut stuck);
     broker.remove_group_members("g", None).unwrap();
-    assert!(why(&mut stuck).contains("not in the group any more"));
+    assert!(commit_error(&mut stuck).contains("not in the group any more"));
 }
 
 #[test]
 fn commit_after_seek_commits_new_position() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     send_each(broker, ["a", "b"]);
     let mut consumer = consumer(broker, "g");
     consumer.subscribe(&["t"]).unwrap();
-    assert_eq!(polled(&mut consumer), 2);
+    assert_eq!(poll_count(&mut consumer), 2);
     consumer.commit_sync().unwrap();
     consumer.seek_to_beginning(&[]).unwrap();
     consumer.commit_sync().unwrap();
@@ -179,29 +179,29 @@ fn commit_after_seek_commits_new_position() {
 }
 
 /// Returns a group member that has polled one record.
-fn reader(simulated: &Simulated, config: ConsumerConfig) -> Consumer {
+fn reader(simulated: &SimulatedBroker, config: ConsumerConfig) -> Consumer {
     let mut consumer = simulated.broker.consumer(config).unwrap();
     consumer.subscribe(&["t"]).unwrap();
-    assert_eq!(polled(&mut consumer), 1);
+    assert_eq!(poll_count(&mut consumer), 1);
     consumer
 }
 
 #[test]
 fn sync_commit_and_close_retry_transient_errors() {
-    let ends: [fn(&Simulated, Consumer); 3] = [
+    let ends: [fn(&SimulatedBroker, Consumer); 3] = [
         |_, mut consumer| consumer.commit_sync().unwrap(),
         |_, consumer| consumer.close().unwrap(),
         |simulated, consumer| {
-            let (task, mut closing) = (Wakes::new(), Box::pin(consumer.close_async()));
+            let (task, mut closing) = (WakeCounter::new(), Box::pin(consumer.close_async()));
             assert!(task.poll(&mut closing).is_pending());
-            simulated.pass(SECOND);
+            simulated.advance(SECOND);
             assert!(task.poll(&mut closing).is_pending(), "the commit is written but not synced");
-            simulated.show();
+            simulated.sync_all();
             ready(task.poll(&mut closing)).unwrap();
         },
     ];
     for (number, end) in ends.into_iter().enumerate() {
-        let simulated = Simulated::with_topic(1, fast());
+        let simulated = SimulatedBroker::with_topic(1, no_fsync());
         send_each(&simulated.broker, ["a"]);
         let consumer = reader(&simulated, config().enable_auto_commit(0 < number));
         simulated.disk.fail(Fault::of(OperationKind::Write).errno(ENOMEM));
@@ -212,13 +212,13 @@ fn sync_commit_and_close_retry_transient_errors() {
 
 #[test]
 fn commit_sync_stops_retrying_after_default_api_timeout() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     send_each(&simulated.broker, ["a"]);
     let mut consumer = reader(&simulated, config().default_api_timeout(3 * SECOND));
     simulated.disk.fail(Fault::of(OperationKind::Write).errno(ENOMEM).for_ever());
-    let began = simulated.disk.clock().timestamp();
+    let start = simulated.disk.clock().timestamp();
     assert!(consumer.commit_sync().unwrap_err().is_retriable());
-    let took = simulated.disk.clock().timestamp() - began;
+    let took = simulated.disk.clock().timestamp() - start;
     assert!((3000..3100).contains(&took), "{took} ms");
     simulated.disk.heal();
     consumer.commit_sync().unwrap();
@@ -237,7 +237,7 @@ fn commit(consumer: &mut Consumer, tries: Arc<AtomicUsize>) {
 
 #[test]
 fn commit_retry_from_callback_does_not_block_poll() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     send_each(&simulated.broker, ["a"]);
     let mut consumer = reader(&simulated, config());
     simulated.disk.fail(Fault::of(OperationKind::Write).errno(ENOMEM).for_ever());
@@ -246,12 +246,12 @@ fn commit_retry_from_callback_does_not_block_poll() {
         commit(&mut consumer, Arc::clone(tries));
     }
     for _ in 0..5 {
-        assert_eq!(polled(&mut consumer), 0);
+        assert_eq!(poll_count(&mut consumer), 0);
     }
     let tries = tries.map(|tries| tries.load(Ordering::SeqCst));
     assert!(tries.iter().all(|tries| (5..=9).contains(tries)), "{tries:?}");
     simulated.disk.heal();
-    polled(&mut consumer); // delivers the last failures
-    polled(&mut consumer);
+    poll_count(&mut consumer); // delivers the last failures
+    poll_count(&mut consumer);
     assert_eq!(committed(&simulated.broker, &[tp(0)]), [Some(1)]);
 }

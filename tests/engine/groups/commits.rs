@@ -10,7 +10,9 @@ use thalweg::{
     OffsetAndMetadata, ProducerRecord,
 };
 
-use crate::support::{Simulated, Store, all_values, consumer, eventually, fast, poll_values, producer, send_each, tp};
+use crate::support::{
+    SimulatedBroker, TestDir, all_values, consumer, eventually, no_fsync, poll_values, producer, send_each, tp,
+};
 
 fn committed(broker: &Broker, group: &str) -> Option<Offset> {
     let committed = consumer(broker, group).committed(&[tp(0)]).unwrap();
@@ -19,8 +21,8 @@ fn committed(broker: &Broker, group: &str) -> Option<Offset> {
 
 #[test]
 fn group_resumes_at_committed_offsets_after_restart() {
-    let store = Store::new();
-    let broker = store.open_with_topic(4, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(4, no_fsync());
     let send = |broker: &Broker, from: u32, to: u32| {
         let producer = producer(broker);
         for number in from..to {
@@ -55,8 +57,8 @@ fn group_resumes_at_committed_offsets_after_restart() {
 
 #[test]
 fn commit_stores_positions_or_explicit_offsets_with_metadata() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
@@ -77,8 +79,8 @@ fn commit_stores_positions_or_explicit_offsets_with_metadata() {
 
 #[test]
 fn offset_commit_uses_kafka_partition_and_record_format() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = consumer(&broker, "my-group"); // partition 12 of 50
     consumer.commit_sync_offsets(&[(tp(0), 42.into())]).unwrap();
     let partition = broker.partition(&thalweg::TopicPartition::new("__consumer_offsets", 12)).unwrap();
@@ -91,8 +93,8 @@ fn offset_commit_uses_kafka_partition_and_record_format() {
 
 #[test]
 fn consumer_dropped_during_panic_leaves_without_committing() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a"]);
     std::thread::scope(|scope| {
         let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
@@ -112,8 +114,8 @@ fn consumer_dropped_during_panic_leaves_without_committing() {
 
 #[test]
 fn non_member_commit_is_rejected_while_group_has_members() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
     member.poll(Duration::ZERO).unwrap();
@@ -127,8 +129,8 @@ fn non_member_commit_is_rejected_while_group_has_members() {
 
 #[test]
 fn invalid_commit_is_rejected_and_changes_nothing() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = consumer(&broker, "g");
     consumer.commit_sync_offsets(&[(tp(0), 7.into())]).unwrap();
     let long = OffsetAndMetadata::new(1).with_metadata("x".repeat(5000));
@@ -145,8 +147,8 @@ fn invalid_commit_is_rejected_and_changes_nothing() {
 
 #[test]
 fn auto_commit_covers_only_records_of_earlier_polls() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
     let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let mut eager = broker.consumer(config.clone().auto_commit_interval(Duration::ZERO).max_poll_records(1)).unwrap();
@@ -169,8 +171,8 @@ fn auto_commit_covers_only_records_of_earlier_polls() {
 /// Defends D7.
 #[test]
 fn committed_offset_past_lost_tail_is_clamped_to_log_end() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
     let mut consumer = consumer(&broker, "g");
     consumer.commit_sync_offsets(&[(tp(0), 3.into())]).unwrap();
@@ -196,9 +198,9 @@ fn committed_offset_past_lost_tail_is_clamped_to_log_end() {
 
 #[test]
 fn subscription_covers_several_topics_including_missing_ones() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
-    broker.create_topic("u", 1, fast()).unwrap();
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
+    broker.create_topic("u", 1, no_fsync()).unwrap();
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t", "u", "t"]).unwrap();
     assert!(consumer.assignment().is_empty(), "a subscription takes effect at the next poll");
@@ -214,9 +216,9 @@ fn subscription_covers_several_topics_including_missing_ones() {
 
 #[test]
 fn auto_commit_precedes_assignment_change() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    broker.create_topic("u", 1, fast()).unwrap();
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    broker.create_topic("u", 1, no_fsync()).unwrap();
     send_each(&broker, ["a", "b"]);
     let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let mut consumer = broker.consumer(config).unwrap();
@@ -229,8 +231,8 @@ fn auto_commit_precedes_assignment_change() {
 
 #[test]
 fn corrupt_offsets_topic_file_fails_only_group_operations() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["x"]);
     consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 1.into())]).unwrap();
     broker.close().unwrap();
@@ -258,16 +260,16 @@ fn corrupt_offsets_topic_file_fails_only_group_operations() {
 /// Otherwise new appends would hide committed offsets that lie past a log end truncated by a crash.
 #[test]
 fn io_error_loading_offsets_topic_fails_open() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     Background::of(&simulated.broker).create_offsets_topic(1).unwrap();
     consumer(&simulated.broker, "g").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
-    let Simulated { broker, disk, store } = simulated;
+    let SimulatedBroker { broker, disk, store } = simulated;
     broker.close().unwrap();
-    let (mut refused, mut opened) = (0, 0);
+    let (mut failed, mut opened) = (0, 0);
     for count in 0..10 {
         disk.fail(Fault::of(OperationKind::Open).errno(5).after(count));
         match disk.open_broker(store.dir.path(), BrokerConfig::new()) {
-            Err(_) => refused += 1,
+            Err(_) => failed += 1,
             Ok(broker) => {
                 opened += 1;
                 broker.topic("__consumer_offsets").unwrap();
@@ -277,14 +279,14 @@ fn io_error_loading_offsets_topic_fails_open() {
         }
         disk.heal();
     }
-    assert!(0 < refused && 0 < opened, "{refused} {opened}");
+    assert!(0 < failed && 0 < opened, "{failed} {opened}");
 }
 
 /// Kafka's consumers would start at the end of such partitions, and miss the records sent before the assignment.
 #[test]
 fn partitions_created_after_subscription_are_read_from_start() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
-        let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+        let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
         send_each(broker, ["old"]);
         let config = ConsumerConfig::new().group_protocol(protocol).enable_auto_commit(false);
         let member = |group: &str| {
@@ -305,24 +307,24 @@ fn partitions_created_after_subscription_are_read_from_start() {
         let mut first = member("g");
         assert_eq!(read(&mut [&mut first]), [""; 0]);
         broker.create_partitions("t", 2).unwrap();
-        broker.create_topic("t2", 1, fast()).unwrap();
+        broker.create_topic("t2", 1, no_fsync()).unwrap();
         for (topic, partition) in [("t", 1), ("t2", 0)] {
             producer(broker).send(ProducerRecord::new(topic, "new").partition(partition)).unwrap().wait().unwrap();
         }
-        let (mut later, mut stranger) = (member("g"), member("h"));
+        let (mut later, mut other_group) = (member("g"), member("h"));
         assert_eq!(read(&mut [&mut first, &mut later]), ["t-1", "t2-0"], "{protocol:?}");
         first.close().unwrap();
         let again = read(&mut [&mut later]); // nothing was committed, but the group remembers that they were new
         assert!(!again.is_empty() && !again.contains(&"t-0".to_owned()), "{again:?}");
-        assert_eq!(read(&mut [&mut stranger]), [""; 0], "this group subscribed after the partitions were created");
+        assert_eq!(read(&mut [&mut other_group]), [""; 0], "this group subscribed after the partitions were created");
     }
 }
 
 #[test]
 fn longest_allowed_group_id_and_metadata_can_be_stored() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().offset_metadata_max_bytes(i32::MAX as usize));
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     for (protocol, letter) in [(GroupProtocol::Classic, "a"), (GroupProtocol::Consumer, "b")] {
         let config = ConsumerConfig::new().group_id(letter.repeat(32_767));
         let mut member = broker.consumer(config.group_protocol(protocol)).unwrap();

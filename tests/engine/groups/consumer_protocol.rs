@@ -7,8 +7,8 @@ use thalweg::{
     TopicPartition,
 };
 
-use crate::groups::rebalance::{Told, assigned, member, settle};
-use crate::support::{Simulated, fast, poll_values, send_each, tp};
+use crate::groups::rebalance::{ListenerLog, assigned, member, poll_until_stable};
+use crate::support::{SimulatedBroker, no_fsync, poll_values, send_each, tp};
 
 fn config() -> ConsumerConfig {
     crate::groups::rebalance::config().group_protocol(GroupProtocol::Consumer)
@@ -16,76 +16,76 @@ fn config() -> ConsumerConfig {
 
 #[test]
 fn assignment_balances_name_and_pattern_subscriptions() {
-    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     let [mut one, mut all] = [(); 2].map(|()| broker.consumer(config()).unwrap());
     one.subscribe(&["t"]).unwrap();
     all.subscribe_pattern("t.*", ()).unwrap();
-    settle(&mut [&mut one, &mut all]);
+    poll_until_stable(&mut [&mut one, &mut all]);
     assert_eq!((assigned(&one).len(), assigned(&all).len()), (1, 1));
-    broker.create_topic("tt", 2, fast()).unwrap();
-    settle(&mut [&mut one, &mut all]);
+    broker.create_topic("tt", 2, no_fsync()).unwrap();
+    poll_until_stable(&mut [&mut one, &mut all]);
     assert_eq!((assigned(&one), assigned(&all)), ("01".into(), "01".into()), "both members should have two partitions");
     one.subscribe(&["u"]).unwrap();
-    settle(&mut [&mut one, &mut all]);
+    poll_until_stable(&mut [&mut one, &mut all]);
     assert_eq!((assigned(&one).len(), assigned(&all).len()), (0, 4));
 }
 
 #[test]
 fn subscribe_group_pattern_is_evaluated_by_coordinator() {
-    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     let [mut one, mut all] = [(); 2].map(|()| broker.consumer(config()).unwrap());
     one.subscribe(&["t"]).unwrap();
     for (pattern, reason) in [("t(", "unclosed group"), ("(?=t)", "look-around")] {
-        let refused = all.subscribe_group_pattern(pattern, ()).unwrap_err();
-        assert!(refused.to_string().contains(reason), "{refused}");
+        let rejection = all.subscribe_group_pattern(pattern, ()).unwrap_err();
+        assert!(rejection.to_string().contains(reason), "{rejection}");
     }
     all.subscribe_group_pattern("t+", ()).unwrap();
-    let refused = all.subscribe_pattern("t+", ()).unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::IllegalState { .. }), "{refused}");
-    settle(&mut [&mut one, &mut all]);
+    let rejection = all.subscribe_pattern("t+", ()).unwrap_err();
+    assert!(matches!(rejection.kind(), ErrorKind::IllegalState { .. }), "{rejection}");
+    poll_until_stable(&mut [&mut one, &mut all]);
     assert_eq!((assigned(&one).len(), assigned(&all).len()), (1, 1));
-    broker.create_topic("tt", 2, fast()).unwrap();
-    settle(&mut [&mut one, &mut all]);
+    broker.create_topic("tt", 2, no_fsync()).unwrap();
+    poll_until_stable(&mut [&mut one, &mut all]);
     assert_eq!((assigned(&one), assigned(&all)), ("01".into(), "01".into()), "both members should have two partitions");
     all.subscribe_group_pattern("tt|none", ()).unwrap();
-    broker.create_topic("ttt", 1, fast()).unwrap();
-    settle(&mut [&mut one, &mut all]);
+    broker.create_topic("ttt", 1, no_fsync()).unwrap();
+    poll_until_stable(&mut [&mut one, &mut all]);
     assert_eq!(all.assignment(), [TopicPartition::new("tt", 0), TopicPartition::new("tt", 1)]);
     broker.delete_topic("tt").unwrap();
-    settle(&mut [&mut one, &mut all]);
+    poll_until_stable(&mut [&mut one, &mut all]);
     assert_eq!((assigned(&one), assigned(&all)), ("01".into(), String::new()));
 
     let mut classic = broker.consumer(config().group_id("other").group_protocol(GroupProtocol::Classic)).unwrap();
-    let refused = classic.subscribe_group_pattern("t", ()).unwrap_err();
-    assert!(refused.to_string().contains("subscribe_pattern"), "{refused}");
+    let rejection = classic.subscribe_group_pattern("t", ()).unwrap_err();
+    assert!(rejection.to_string().contains("subscribe_pattern"), "{rejection}");
 }
 
 #[test]
 fn member_removed_by_admin_loses_partitions_and_rejoins() {
-    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
-    let told = Told::default();
-    let mut a = member(broker, "a", &config(), &told);
-    settle(&mut [&mut a]);
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
+    let events = ListenerLog::default();
+    let mut a = member(broker, "a", &config(), &events);
+    poll_until_stable(&mut [&mut a]);
     broker.remove_group_members("g", None).unwrap();
     assert_eq!(broker.group("g").unwrap().listing.state, GroupState::Empty);
-    settle(&mut [&mut a]);
-    assert_eq!(told.take(), ["a assigned 01", "a lost 01", "a assigned 01"]);
+    poll_until_stable(&mut [&mut a]);
+    assert_eq!(events.take(), ["a assigned 01", "a lost 01", "a assigned 01"]);
 }
 
 #[test]
 fn group_protocol_can_change_only_while_group_is_empty() {
-    let Simulated { broker, disk, store } = Simulated::with_topic(1, fast());
-    let told = Told::default();
+    let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, no_fsync());
+    let events = ListenerLog::default();
     let classic = crate::groups::rebalance::config();
     for (first, second) in [(&config(), &classic), (&classic, &config())] {
-        let mut a = member(&broker, "a", first, &told);
-        settle(&mut [&mut a]);
+        let mut a = member(&broker, "a", first, &events);
+        poll_until_stable(&mut [&mut a]);
         a.commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
-        let mut b = member(&broker, "b", second, &told);
+        let mut b = member(&broker, "b", second, &events);
         let error = b.poll(Duration::ZERO).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InconsistentGroupProtocol { group: "g".to_owned() });
         a.close().unwrap();
-        settle(&mut [&mut b]);
+        poll_until_stable(&mut [&mut b]);
         assert_eq!(assigned(&b), "0");
         assert!(b.committed(&[tp(0)]).unwrap()[0].1.is_some(), "offsets must survive the protocol change");
         b.close().unwrap();
@@ -101,9 +101,9 @@ fn group_protocol_can_change_only_while_group_is_empty() {
 
 #[test]
 fn consumer_protocol_group_description_lists_members() {
-    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
-    let mut a = member(broker, "a", &config().group_remote_assignor("range"), &Told::default());
-    settle(&mut [&mut a]);
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
+    let mut a = member(broker, "a", &config().group_remote_assignor("range"), &ListenerLog::default());
+    poll_until_stable(&mut [&mut a]);
     let group = broker.group("g").unwrap();
     assert_eq!((group.listing.state, group.assignor.as_deref()), (GroupState::Stable, Some("range")));
     assert_eq!(group.members[0].assignment, [tp(0), tp(1)]);
@@ -115,11 +115,11 @@ fn consumer_protocol_group_description_lists_members() {
 
 /// A listener that fails on its first assignment, and commits on revocation.
 #[derive(Default)]
-struct Reluctant {
+struct FailOnceListener {
     has_failed: bool,
 }
 
-impl RebalanceListener for Reluctant {
+impl RebalanceListener for FailOnceListener {
     fn on_partitions_assigned(&mut self, _: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
         if !std::mem::replace(&mut self.has_failed, true) {
             return Err("intentional failure".into());
@@ -135,10 +135,10 @@ impl RebalanceListener for Reluctant {
 
 #[test]
 fn failed_listener_is_called_again_and_can_commit_on_revocation() {
-    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     send_each(broker, ["x"]);
     let mut a = broker.consumer(config().client_id("a")).unwrap();
-    a.subscribe_with(&["t"], Reluctant::default()).unwrap();
+    a.subscribe_with(&["t"], FailOnceListener::default()).unwrap();
     let error = a.poll(Duration::ZERO).unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::CallbackFailed { callback: "on_partitions_assigned" });
     assert_eq!(poll_values(&mut a, 1).len(), 1);

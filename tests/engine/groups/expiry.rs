@@ -10,7 +10,7 @@ use thalweg::{
 };
 
 use crate::read_mode;
-use crate::support::{Simulated, Store, consumer, eventually, fast, send_each, tp};
+use crate::support::{SimulatedBroker, TestDir, consumer, eventually, no_fsync, send_each, tp};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -20,10 +20,10 @@ fn config() -> BrokerConfig {
 }
 
 /// Returns a broker with topic `t` and a single-partition offsets topic.
-fn simulated() -> Simulated {
-    let simulated = Simulated::new(config());
+fn simulated() -> SimulatedBroker {
+    let simulated = SimulatedBroker::new(config());
     Background::of(&simulated.broker).create_offsets_topic(1).unwrap();
-    simulated.broker.create_topic("t", 2, fast()).unwrap();
+    simulated.broker.create_topic("t", 2, no_fsync()).unwrap();
     simulated
 }
 
@@ -38,25 +38,25 @@ fn committed(broker: &Broker, group: &str) -> [Option<Offset>; 2] {
 }
 
 /// Advances the clock and runs offset expiry.
-fn pass(disk: &SimulatedDisk, broker: &Broker, time: Duration) {
+fn advance_and_expire(disk: &SimulatedDisk, broker: &Broker, time: Duration) {
     disk.clock().advance(time);
     Background::of(broker).expire_offsets().unwrap();
 }
 
 #[test]
 fn unused_offset_expires_and_stays_deleted_after_restart() {
-    let Simulated { broker, disk, store } = simulated();
+    let SimulatedBroker { broker, disk, store } = simulated();
     commit(&broker, "g", &[(0, 0)]);
     commit(&broker, "old", &[(0, 0), (1, 0)]);
-    pass(&disk, &broker, 9 * DAY);
+    advance_and_expire(&disk, &broker, 9 * DAY);
     assert_eq!(committed(&broker, "g"), [Some(0), None]);
     commit(&broker, "g", &[(1, 0)]);
     broker.close().unwrap();
 
     let broker = disk.open_broker(store.dir.path(), config()).unwrap();
-    pass(&disk, &broker, DAY - Duration::from_secs(60));
+    advance_and_expire(&disk, &broker, DAY - Duration::from_secs(60));
     assert_eq!(committed(&broker, "g"), [Some(0), Some(0)]);
-    pass(&disk, &broker, Duration::from_secs(60));
+    advance_and_expire(&disk, &broker, Duration::from_secs(60));
     assert_eq!(committed(&broker, "g"), [None, Some(0)]);
     assert_eq!(committed(&broker, "old"), [None, None]);
     disk.kill_broker(broker);
@@ -71,11 +71,11 @@ fn unused_offset_expires_and_stays_deleted_after_restart() {
 /// Defends D7.
 #[test]
 fn offset_retention_counts_from_last_member_across_restarts() {
-    [GroupProtocol::Classic, GroupProtocol::Consumer].into_iter().for_each(member_keeps_the_place);
+    [GroupProtocol::Classic, GroupProtocol::Consumer].into_iter().for_each(check_retention_counts_from_last_member);
 }
 
-fn member_keeps_the_place(protocol: GroupProtocol) {
-    let Simulated { broker, disk, store } = simulated();
+fn check_retention_counts_from_last_member(protocol: GroupProtocol) {
+    let SimulatedBroker { broker, disk, store } = simulated();
     commit(&broker, "g", &[(0, 0)]);
     let member = ConsumerConfig::new().group_id("g").group_protocol(protocol).enable_auto_commit(false);
     let mut member = broker.consumer(member).unwrap();
@@ -83,11 +83,11 @@ fn member_keeps_the_place(protocol: GroupProtocol) {
     member.poll(Duration::ZERO).unwrap();
     assert_eq!(broker.group("g").unwrap().members.len(), 1);
     for _ in 0..30 {
-        pass(&disk, &broker, DAY);
+        advance_and_expire(&disk, &broker, DAY);
     }
     assert_eq!(committed(&broker, "g"), [Some(0), None]);
     member.close().unwrap();
-    pass(&disk, &broker, 9 * DAY);
+    advance_and_expire(&disk, &broker, 9 * DAY);
     assert_eq!(committed(&broker, "g"), [Some(0), None], "retention counts from when the last member left");
     disk.kill_broker(broker);
 
@@ -95,32 +95,32 @@ fn member_keeps_the_place(protocol: GroupProtocol) {
     let broker = disk.open_broker(store.dir.path(), config()).unwrap();
     Background::of(&broker).expire_offsets().unwrap();
     assert_eq!(committed(&broker, "g"), [Some(0), None]);
-    pass(&disk, &broker, DAY);
+    advance_and_expire(&disk, &broker, DAY);
     assert_eq!(committed(&broker, "g"), [None, None]);
 }
 
 /// Defends D7.
 #[test]
 fn clock_jump_suspends_expiry_for_a_day_and_restarts_offset_retention() {
-    let Simulated { broker, disk, store } = simulated();
+    let SimulatedBroker { broker, disk, store } = simulated();
     send_each(&broker, ["v"; 3]);
     commit(&broker, "g", &[(0, 1)]);
     commit(&broker, "other", &[(1, 0)]);
     let years = 50 * 365 * DAY;
     disk.clock().set_wall_clock(i64::try_from(years.as_millis()).unwrap());
     for time in [Duration::ZERO, DAY - Duration::from_secs(60)] {
-        pass(&disk, &broker, time);
+        advance_and_expire(&disk, &broker, time);
         assert_eq!(broker.enforce_retention().unwrap(), 0);
         assert_eq!((committed(&broker, "g"), committed(&broker, "other")), ([Some(1), None], [None, Some(0)]));
     }
-    pass(&disk, &broker, Duration::from_secs(2 * 60));
+    advance_and_expire(&disk, &broker, Duration::from_secs(2 * 60));
     assert!(broker.enforce_retention().unwrap() > 0, "the new time is now trusted, so the records expire");
     disk.kill_broker(broker);
 
     let broker = disk.open_broker(store.dir.path(), config()).unwrap();
-    pass(&disk, &broker, 8 * DAY);
+    advance_and_expire(&disk, &broker, 8 * DAY);
     assert_eq!((committed(&broker, "g"), committed(&broker, "other")), ([Some(1), None], [None, Some(0)]));
-    pass(&disk, &broker, DAY);
+    advance_and_expire(&disk, &broker, DAY);
     assert_eq!((committed(&broker, "g"), committed(&broker, "other")), ([None, None], [None, None]));
 }
 
@@ -129,7 +129,7 @@ fn clock_jump_suspends_expiry_for_a_day_and_restarts_offset_retention() {
 fn clock_jump_suspends_expiry_across_restarts_and_backups() {
     let years = i64::try_from((50 * 365 * DAY).as_millis()).unwrap();
     for (is_noticed, is_killed) in [(false, false), (false, true), (true, false), (true, true)] {
-        let Simulated { broker, disk, store } = simulated();
+        let SimulatedBroker { broker, disk, store } = simulated();
         send_each(&broker, ["v"; 3]);
         commit(&broker, "g", &[(0, 1)]);
         disk.clock().set_wall_clock(years);
@@ -144,7 +144,7 @@ fn clock_jump_suspends_expiry_across_restarts_and_backups() {
             broker.checkpoint(&copy).unwrap();
             let copied = disk.open_broker(&copy, config()).unwrap();
             for broker in [&broker, &copied] {
-                pass(&disk, broker, time / 2);
+                advance_and_expire(&disk, broker, time / 2);
                 assert_eq!(broker.enforce_retention().unwrap(), 0, "{is_noticed} {is_killed}");
                 assert_eq!(committed(broker, "g"), [Some(1), None]);
             }
@@ -153,7 +153,7 @@ fn clock_jump_suspends_expiry_across_restarts_and_backups() {
             end(broker);
         }
         let broker = disk.open_broker(store.dir.path(), config()).unwrap();
-        pass(&disk, &broker, Duration::from_secs(2 * 60));
+        advance_and_expire(&disk, &broker, Duration::from_secs(2 * 60));
         assert!(broker.enforce_retention().unwrap() > 0, "the new time has held for a day");
     }
 }
@@ -162,7 +162,7 @@ fn clock_jump_suspends_expiry_across_restarts_and_backups() {
 #[test]
 fn commit_racing_with_expiry_survives() {
     for expires_first in [false, true] {
-        let Simulated { broker, disk, store } = simulated();
+        let SimulatedBroker { broker, disk, store } = simulated();
         commit(&broker, "g", &[(0, 0)]);
         disk.clock().advance(11 * DAY);
         let background = Background::of(&broker);
@@ -188,7 +188,7 @@ fn commit_racing_with_expiry_survives() {
 
 #[test]
 fn delete_group_is_durable_and_spares_other_groups() {
-    let Simulated { broker, disk, store } = simulated();
+    let SimulatedBroker { broker, disk, store } = simulated();
     let not_found = |broker: &Broker| {
         let error = broker.delete_group("g").unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::GroupIdNotFound { group: "g".to_owned() });
@@ -220,12 +220,12 @@ fn delete_group_is_durable_and_spares_other_groups() {
 
 #[test]
 fn offset_of_idle_manually_assigned_consumer_does_not_expire() {
-    let Simulated { broker, disk, store: _store } = simulated();
+    let SimulatedBroker { broker, disk, store: _store } = simulated();
     let mut waiting = broker.consumer(ConsumerConfig::new().group_id("g")).unwrap();
     waiting.assign(&[tp(0)]).unwrap();
     for _ in 0..25 {
         waiting.poll(Duration::ZERO).unwrap();
-        pass(&disk, &broker, DAY);
+        advance_and_expire(&disk, &broker, DAY);
     }
     waiting.commit_sync_offsets(&[]).unwrap(); // waits for earlier commits
     assert_eq!(committed(&broker, "g"), [Some(0), None]);
@@ -233,7 +233,7 @@ fn offset_of_idle_manually_assigned_consumer_does_not_expire() {
 
 #[test]
 fn deleted_group_can_be_joined_again() {
-    let Simulated { broker, store: _store, .. } = simulated();
+    let SimulatedBroker { broker, store: _store, .. } = simulated();
     for _ in 0..2 {
         let mut consumer = consumer(&broker, "g");
         consumer.subscribe(&["t"]).unwrap();
@@ -248,8 +248,8 @@ fn deleted_group_can_be_joined_again() {
 #[test]
 fn group_with_longest_id_and_many_offsets_can_be_deleted() {
     const PARTITIONS: i32 = 100;
-    let Simulated { broker, store: _store, .. } = simulated();
-    broker.create_topic("many", PARTITIONS, fast()).unwrap();
+    let SimulatedBroker { broker, store: _store, .. } = simulated();
+    broker.create_topic("many", PARTITIONS, no_fsync()).unwrap();
     let group = "g".repeat(i16::MAX as usize);
     let mut consumer = consumer(&broker, &group);
     for number in 0..PARTITIONS {
@@ -265,7 +265,7 @@ fn offsets_topic_stays_below_twice_live_size_plus_one_segment() {
     const SEGMENT: u64 = 1 << 20;
     const GROUPS: i64 = 100;
     const METADATA: u64 = 4000;
-    let Simulated { broker, disk, store } = simulated();
+    let SimulatedBroker { broker, disk, store } = simulated();
     let name = |number: i64| format!("group {}", number % GROUPS);
     let largest = 2 * GROUPS as u64 * (METADATA + 200) + SEGMENT;
     for number in 0..1500 {
@@ -286,7 +286,7 @@ fn offsets_topic_stays_below_twice_live_size_plus_one_segment() {
 }
 
 /// Returns the total size of the segments in `__consumer_offsets-0`.
-fn bytes_of_logs(store: &Store) -> u64 {
+fn bytes_of_logs(store: &TestDir) -> u64 {
     let files = fs::read_dir(store.dir.path().join("__consumer_offsets-0")).unwrap().map(|entry| entry.unwrap());
     let logs = files.filter(|file| file.path().extension().is_some_and(|extension| extension == "log"));
     logs.map(|log| log.metadata().unwrap().len()).sum()
@@ -299,13 +299,13 @@ fn offsets_topic(broker: &Broker) -> TopicConfig {
 
 #[test]
 fn legacy_offsets_topic_gets_small_segments_when_disk_has_space() {
-    let Simulated { broker, disk, store } = simulated();
+    let SimulatedBroker { broker, disk, store } = simulated();
     commit(&broker, "g", &[(0, 0)]);
     let settings = offsets_topic(&broker);
     assert!(settings.to_properties().contains(&("segment.bytes", "1048576".to_owned())));
     assert!(settings.to_properties().contains(&("cleanup.policy", "compact".to_owned())));
     broker.close().unwrap();
-    make_older(&store);
+    use_legacy_segment_size(&store);
     let older = settings.clone().segment_bytes(100 << 20);
 
     disk.set_capacity(Some(0));
@@ -325,7 +325,7 @@ fn legacy_offsets_topic_gets_small_segments_when_disk_has_space() {
 }
 
 /// Rewrites the topic file of `__consumer_offsets` with the segment size of earlier releases.
-fn make_older(store: &Store) {
+fn use_legacy_segment_size(store: &TestDir) {
     let path = store.dir.path().join("__consumer_offsets.topic");
     let text = fs::read_to_string(&path).unwrap();
     let (body, _) = text.rsplit_once("crc32=").unwrap();

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use thalweg::{Broker, Consumer, ConsumerConfig, GroupProtocol};
 
 use crate::groups::rebalance::config;
-use crate::support::{Store, fast, poll_values, send_each, tp};
+use crate::support::{TestDir, no_fsync, poll_values, send_each, tp};
 
 /// The default session timeout.
 const SESSION: Duration = Duration::from_secs(45);
 
 /// Much longer than a reassignment takes, and much shorter than the session timeout.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const FAILOVER_LIMIT: Duration = Duration::from_secs(5);
 
 const PROTOCOLS: [GroupProtocol; 2] = [GroupProtocol::Classic, GroupProtocol::Consumer];
 
@@ -29,7 +29,7 @@ fn member(broker: &Broker, config: &ConsumerConfig) -> Consumer {
 }
 
 /// Ways for a consumer to leave while its process keeps running.
-const ENDS: [fn(Consumer); 3] = [|consumer| consumer.close().unwrap(), drop, panic_with];
+const WAYS_TO_LEAVE: [fn(Consumer); 3] = [|consumer| consumer.close().unwrap(), drop, panic_with];
 
 fn panic_with(consumer: Consumer) {
     let thread = thread::spawn(move || {
@@ -41,23 +41,23 @@ fn panic_with(consumer: Consumer) {
 
 #[test]
 fn partitions_of_departed_member_are_reassigned_immediately() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     for protocol in PROTOCOLS {
         let config = config().group_protocol(protocol);
-        let mut left = member(&broker, &config);
-        for (end, leave) in ENDS.into_iter().enumerate() {
+        let mut remaining = member(&broker, &config);
+        for (end, leave) in WAYS_TO_LEAVE.into_iter().enumerate() {
             let mut leaving = member(&broker, &config);
-            while leaving.assignment().len() != 1 || left.assignment().len() != 1 {
-                for member in [&mut left, &mut leaving] {
+            while leaving.assignment().len() != 1 || remaining.assignment().len() != 1 {
+                for member in [&mut remaining, &mut leaving] {
                     _ = member.poll(Duration::ZERO).unwrap();
                 }
             }
-            let began = Instant::now();
+            let start = Instant::now();
             leave(leaving);
-            while left.assignment().len() != 2 {
-                left.poll(Duration::from_millis(1)).unwrap();
-                assert!(began.elapsed() < AT_ONCE, "end {end}, {protocol:?}");
+            while remaining.assignment().len() != 2 {
+                remaining.poll(Duration::from_millis(1)).unwrap();
+                assert!(start.elapsed() < FAILOVER_LIMIT, "end {end}, {protocol:?}");
             }
         }
     }
@@ -73,8 +73,8 @@ fn members_of_killed_process_do_not_delay_next_assignment() {
     if let Some(directory) = std::env::var_os(CHILD) {
         return consume_until_killed(Path::new(&directory));
     }
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
     broker.close().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
@@ -86,7 +86,7 @@ fn members_of_killed_process_do_not_delay_next_assignment() {
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().contains("consumed;")));
-    let began = Instant::now();
+    let start = Instant::now();
     child.kill().unwrap();
     child.wait().unwrap();
     let broker = store.open();
@@ -95,7 +95,7 @@ fn members_of_killed_process_do_not_delay_next_assignment() {
         let records = next.poll(Duration::ZERO).unwrap();
         assert_eq!(records.iter().map(|record| record.offset()).collect::<Vec<_>>(), [2], "{protocol:?}");
     }
-    assert!(began.elapsed() < SESSION / 2, "after {:?}", began.elapsed());
+    assert!(start.elapsed() < SESSION / 2, "after {:?}", start.elapsed());
 }
 
 /// Joins one group of each protocol, commits two of the three records, and waits to be killed.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, GroupProtocol, ProducerConfig, ProducerRecord};
 
-use crate::support::{Simulated, consumer, fast, tp};
+use crate::support::{SimulatedBroker, consumer, no_fsync, tp};
 
 type Subscribe = fn(&mut Consumer);
 
@@ -32,26 +32,26 @@ fn polled(consumer: &mut Consumer) -> Vec<String> {
     names
 }
 
-const BOTH: &[GroupProtocol] = &[GroupProtocol::Classic, GroupProtocol::Consumer];
+const PROTOCOLS: &[GroupProtocol] = &[GroupProtocol::Classic, GroupProtocol::Consumer];
 
 #[test]
 fn partitions_created_between_polls_are_read_from_start_after_restart() {
     let ways: [(&[GroupProtocol], Subscribe); 3] = [
-        (BOTH, |consumer| consumer.subscribe(&["t", "later"]).unwrap()),
-        (BOTH, |consumer| consumer.subscribe_pattern("t|lat.*", ()).unwrap()),
-        (&BOTH[1..], |consumer| consumer.subscribe_group_pattern("t|lat.*", ()).unwrap()),
+        (PROTOCOLS, |consumer| consumer.subscribe(&["t", "later"]).unwrap()),
+        (PROTOCOLS, |consumer| consumer.subscribe_pattern("t|lat.*", ()).unwrap()),
+        (&PROTOCOLS[1..], |consumer| consumer.subscribe_group_pattern("t|lat.*", ()).unwrap()),
     ];
     let ways = ways
         .into_iter()
         .flat_map(|(protocols, subscribe)| protocols.iter().map(move |protocol| (*protocol, subscribe)));
     for ((protocol, subscribe), is_killed) in ways.flat_map(|way| [(way, false), (way, true)]) {
-        let Simulated { broker, disk, store } = Simulated::with_topic(1, fast());
+        let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, no_fsync());
         send(&broker, "t", 0);
         let mut consumer = member(&broker, protocol, subscribe);
         assert!(polled(&mut consumer).is_empty(), "the record predates the subscription");
         broker.create_partitions("t", 2).unwrap();
         for topic in ["later", "other"] {
-            broker.create_topic(topic, 1, fast()).unwrap();
+            broker.create_topic(topic, 1, no_fsync()).unwrap();
             send(&broker, topic, 0);
         }
         send(&broker, "t", 1);
@@ -69,17 +69,17 @@ fn partitions_created_between_polls_are_read_from_start_after_restart() {
 
 #[test]
 fn start_offset_of_new_partition_is_not_reported_as_commit() {
-    let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, fast());
+    let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::with_topic(1, no_fsync());
     for policy in [AutoOffsetReset::Latest, AutoOffsetReset::None] {
-        let there = broker.topic("t").unwrap().partitions();
-        let offsets: Vec<_> = (0..there).map(|number| (tp(number), 0.into())).collect();
+        let count = broker.topic("t").unwrap().partitions();
+        let offsets: Vec<_> = (0..count).map(|number| (tp(number), 0.into())).collect();
         consumer(&broker, "g").commit_sync_offsets(&offsets).unwrap();
         let config = ConsumerConfig::new().group_id("g").auto_offset_reset(policy).enable_auto_commit(false);
         let mut member = broker.consumer(config).unwrap();
         member.subscribe(&["t"]).unwrap();
         member.poll(Duration::ZERO).unwrap();
-        broker.create_partitions("t", there + 1).unwrap();
-        assert_eq!(member.committed(&[tp(there)]).unwrap()[0].1, None);
+        broker.create_partitions("t", count + 1).unwrap();
+        assert_eq!(member.committed(&[tp(count)]).unwrap()[0].1, None);
         let outcome = (0..5).try_for_each(|_| member.poll(Duration::ZERO).map(drop));
         assert_eq!(outcome.is_err(), policy == AutoOffsetReset::None, "only auto.offset.reset=none should fail");
         member.close().unwrap();
@@ -90,14 +90,14 @@ fn start_offset_of_new_partition_is_not_reported_as_commit() {
 /// Subscribing to a missing topic changes no assignment, but the group must still record the subscription.
 #[test]
 fn only_currently_subscribed_new_topics_are_read_from_start() {
-    for protocol in BOTH {
-        let Simulated { broker, disk, store } = Simulated::with_topic(1, fast());
+    for protocol in PROTOCOLS {
+        let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, no_fsync());
         let mut consumer = member(&broker, *protocol, |consumer| consumer.subscribe(&["t", "given-up"]).unwrap());
         assert!(polled(&mut consumer).is_empty());
         consumer.subscribe(&["t", "added"]).unwrap();
         assert!(polled(&mut consumer).is_empty());
         for topic in ["given-up", "added"] {
-            broker.create_topic(topic, 1, fast()).unwrap();
+            broker.create_topic(topic, 1, no_fsync()).unwrap();
             send(&broker, topic, 0);
         }
         let group = broker.group("g").unwrap();
@@ -112,12 +112,12 @@ fn only_currently_subscribed_new_topics_are_read_from_start() {
 
 #[test]
 fn rebalance_does_not_redeliver_records_of_new_partition() {
-    let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, fast());
+    let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::with_topic(1, no_fsync());
     let config = ConsumerConfig::new().group_id("g").enable_auto_commit(false);
     let mut consumer = broker.consumer(config).unwrap();
     consumer.subscribe(&["t", "later"]).unwrap();
     assert!(polled(&mut consumer).is_empty());
-    broker.create_topic("later", 1, fast()).unwrap();
+    broker.create_topic("later", 1, no_fsync()).unwrap();
     send(&broker, "later", 0);
     assert_eq!(polled(&mut consumer), ["later-0"]);
     for _ in 0..2 {

@@ -10,12 +10,12 @@ use thalweg::{
     Broker, BrokerConfig, ConsumerConfig, ErrorKind, GroupProtocol, GroupState, Offset, ReadOnlyBroker, TopicPartition,
 };
 
-use crate::support::{Store, consumer, fast, open_read_only, overwrite, poll_values, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, open_read_only, overwrite, poll_values, send_each, tp};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a configuration that stores all groups in one partition.
-fn together() -> BrokerConfig {
+fn single_partition_config() -> BrokerConfig {
     BrokerConfig::new().offsets_topic_num_partitions(1).share_coordinator_state_topic_num_partitions(1)
 }
 
@@ -24,7 +24,7 @@ fn commit(broker: &Broker, group: &str, offset: Offset) {
 }
 
 /// Copies the directory as a killed process would leave it.
-fn killed(from: &Path) -> tempfile::TempDir {
+fn copy_as_if_killed(from: &Path) -> tempfile::TempDir {
     fn copy(from: &Path, to: &Path) {
         for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
             let to = to.join(entry.file_name());
@@ -55,8 +55,8 @@ fn files(dir: &Path) -> Vec<(std::path::PathBuf, u64, std::time::SystemTime)> {
 
 #[test]
 fn read_only_group_descriptions_match_owner() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync());
     let reader = open_read_only(store.dir.path()).unwrap();
     assert_eq!(reader.groups().unwrap(), []);
     send_each(&broker, ["a", "b", "c"]);
@@ -88,7 +88,7 @@ fn read_only_group_descriptions_match_owner() {
         assert!(matches!(reader.share_group(group).unwrap_err().kind(), ErrorKind::GroupIdNotFound { .. }));
     }
 
-    let copy = killed(store.dir.path());
+    let copy = copy_as_if_killed(store.dir.path());
     let before = files(copy.path());
     let after_kill = open_read_only(copy.path()).unwrap();
     for group in ["classic", "modern", "simple"] {
@@ -107,9 +107,9 @@ fn read_only_group_descriptions_match_owner() {
 
 #[test]
 fn corrupt_offsets_topic_error_names_partition_and_offset() {
-    let store = Store::new();
-    let broker = store.open_with(together());
-    broker.create_topic("t", 1, fast()).unwrap();
+    let store = TestDir::new();
+    let broker = store.open_with(single_partition_config());
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     for (offset, group) in ["a", "b", "c"].iter().enumerate() {
         commit(&broker, group, offset as Offset);
     }
@@ -141,9 +141,9 @@ fn corrupt_offsets_topic_error_names_partition_and_offset() {
 /// While the offsets are rewritten, rolled and compacted, the group is never missing and its offsets never decrease.
 #[test]
 fn read_only_group_is_consistent_during_compaction() {
-    let store = Store::new();
-    let broker = store.open_with(together());
-    broker.create_topic("t", 200, fast()).unwrap();
+    let store = TestDir::new();
+    let broker = store.open_with(single_partition_config());
+    broker.create_topic("t", 200, no_fsync()).unwrap();
     let partitions: Vec<_> = (0..200).map(tp).collect();
     let commit_all = |offset: Offset| {
         let offsets: Vec<_> = partitions.iter().map(|partition| (partition.clone(), offset.into())).collect();
@@ -184,8 +184,8 @@ fn recorded(partition: &SharePartitionDescription) -> (TopicPartition, [Offset; 
 
 #[test]
 fn read_only_share_group_description_matches_owner() {
-    let store = Store::new();
-    let broker = store.open_with(together());
+    let store = TestDir::new();
+    let broker = store.open_with(single_partition_config());
     let reader = open_read_only(store.dir.path()).unwrap();
     let queue = broker.queue_with("mails", QueueConfig::new()).unwrap();
     queue.push_all((0..10).map(|number| number.to_string())).unwrap().wait().unwrap();
@@ -213,7 +213,7 @@ fn read_only_share_group_description_matches_owner() {
     let names: Vec<_> = reader.groups().unwrap().into_iter().map(|group| (group.group, group.protocol_type)).collect();
     assert_eq!(names, [("mails".to_owned(), "share".to_owned())]);
 
-    let after_kill = killed(store.dir.path());
+    let after_kill = copy_as_if_killed(store.dir.path());
     let after_kill = open_read_only(after_kill.path()).unwrap().share_group("mails").unwrap();
     assert_eq!(recorded_of(&after_kill.partitions), recorded_of(&own.partitions));
 
@@ -222,14 +222,14 @@ fn read_only_share_group_description_matches_owner() {
     broker.close().unwrap();
     let mails = reader.share_group("mails").unwrap().partitions.remove(0);
     assert_eq!((mails.start, mails.backlog, mails.in_hand), (1, Some(7), 0));
-    let broker = store.open_with(together());
+    let broker = store.open_with(single_partition_config());
     broker.delete_group("mails").unwrap();
     assert!(matches!(reader.share_group("mails").unwrap_err().kind(), ErrorKind::GroupIdNotFound { .. }));
 }
 
 #[test]
 fn share_group_without_state_has_no_partitions() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     drop(broker.share_consumer(ShareConsumerConfig::new().group_id("mail")).unwrap());
     let reader = open_read_only(store.dir.path()).unwrap();
@@ -238,8 +238,8 @@ fn share_group_without_state_has_no_partitions() {
 
 #[test]
 fn read_only_broker_lists_unfinished_jobs_and_dead_letters() {
-    let store = Store::new();
-    let broker = store.open_with(together());
+    let store = TestDir::new();
+    let broker = store.open_with(single_partition_config());
     let queue = broker.queue_with("mails", QueueConfig::new().tries(1)).unwrap();
     let reader = open_read_only(store.dir.path()).unwrap();
     let name = TopicPartition::new("mails", 0);
@@ -273,7 +273,7 @@ fn read_only_broker_lists_unfinished_jobs_and_dead_letters() {
     assert!(matches!(unknown.kind(), ErrorKind::GroupIdNotFound { .. }), "{unknown}");
     assert_eq!(reader.dead_letters("nobody").unwrap(), []);
     drop(broker.queue("photos").unwrap());
-    commit_somewhere(&broker);
+    commit_as_consumer_group(&broker);
     let shares: Vec<_> =
         ["mails", "photos", "redrive.dlq.mails"].map(|group| reader.share_group(group).unwrap()).into();
     assert_eq!(reader.describe_share_groups().unwrap(), shares);
@@ -281,7 +281,7 @@ fn read_only_broker_lists_unfinished_jobs_and_dead_letters() {
     assert_eq!(reader.dead_letters("photos").unwrap(), [], "this queue's dead-letter topic should be empty");
 }
 
-fn commit_somewhere(broker: &Broker) {
+fn commit_as_consumer_group(broker: &Broker) {
     let offsets = [(TopicPartition::new("mails", 0), 1.into())];
     consumer(broker, "g").commit_sync_offsets(&offsets).unwrap();
 }

@@ -16,7 +16,7 @@ use thalweg::{
     RebalanceListener, TopicPartition,
 };
 
-use crate::support::{Store, consumer, fast, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, send_each, tp};
 
 /// The duration of the timer under test. The other timers are set to [`LONG`].
 const TIME: Duration = Duration::from_millis(200);
@@ -25,7 +25,7 @@ const TIME: Duration = Duration::from_millis(200);
 const LONG: Duration = Duration::from_secs(20 * 60);
 
 /// The time after which a test fails because its timer has not fired.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `test` for both protocols in parallel, since it mostly waits.
 fn with_each_protocol(test: impl Fn(GroupProtocol) + Sync) {
@@ -36,13 +36,13 @@ fn with_each_protocol(test: impl Fn(GroupProtocol) + Sync) {
 }
 
 /// Opens a broker that allows very short sessions, and creates topic `t` with two partitions.
-fn open(store: &Store, session: Duration, config: BrokerConfig) -> Broker {
+fn open(store: &TestDir, session: Duration, config: BrokerConfig) -> Broker {
     let config = config.offsets_topic_num_partitions(1).offsets_topic_durability(Durability::Os);
     let config = config.group_min_session_timeout(TIME).group_consumer_min_session_timeout(TIME);
     let config = config.group_consumer_max_session_timeout(LONG).group_consumer_session_timeout(session);
     let config = config.group_consumer_min_heartbeat_interval(TIME / 4).group_consumer_heartbeat_interval(TIME / 4);
     let broker = store.open_with(config);
-    broker.create_topic("t", 2, fast()).unwrap();
+    broker.create_topic("t", 2, no_fsync()).unwrap();
     broker
 }
 
@@ -63,9 +63,9 @@ fn member(broker: &Broker, config: &ConsumerConfig) -> Consumer {
 /// Polls the members, ignoring errors, until each has the number of partitions given in `shares`.
 #[track_caller]
 fn poll_until(members: &mut [&mut Consumer], shares: &[usize]) {
-    let began = Instant::now();
+    let start = Instant::now();
     while !members.iter().map(|member| member.assignment().len()).eq(shares.iter().copied()) {
-        assert!(began.elapsed() < PATIENCE, "timed out waiting for assignments of sizes {shares:?}");
+        assert!(start.elapsed() < TEST_TIMEOUT, "timed out waiting for assignments of sizes {shares:?}");
         for member in members.iter_mut() {
             _ = member.poll(Duration::from_millis(1));
         }
@@ -75,39 +75,39 @@ fn poll_until(members: &mut [&mut Consumer], shares: &[usize]) {
 /// Polls the remaining member until it has both partitions, and asserts that this took at least [`TIME`] since `heard`.
 /// The departed member's last contact with the group must be later than `heard`.
 #[track_caller]
-fn assert_takes_over_in_time(heard: Instant, left: &mut Consumer) {
-    assert_eq!(left.assignment().len(), 1);
-    poll_until(&mut [left], &[2]);
-    assert_in_time(heard);
+fn assert_takes_over_after_timeout(heard: Instant, remaining: &mut Consumer) {
+    assert_eq!(remaining.assignment().len(), 1);
+    poll_until(&mut [remaining], &[2]);
+    assert_not_early(heard);
 }
 
 /// Asserts that at least [`TIME`] has passed since `start`.
 #[track_caller]
-fn assert_in_time(began: Instant) {
-    let elapsed = began.elapsed();
+fn assert_not_early(start: Instant) {
+    let elapsed = start.elapsed();
     assert!(TIME <= elapsed, "after {elapsed:?}");
 }
 
 #[test]
 fn member_without_heartbeats_is_evicted_after_session_timeout() {
     with_each_protocol(|protocol| {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = open(&store, TIME, BrokerConfig::new());
         let config = config(protocol, TIME);
-        let mut left = member(&broker, &config);
-        poll_until(&mut [&mut left], &[2]);
+        let mut remaining = member(&broker, &config);
+        poll_until(&mut [&mut remaining], &[2]);
         let heard = Instant::now();
         let mut silent = member(&broker, &config);
-        poll_until(&mut [&mut left, &mut silent], &[1, 1]);
+        poll_until(&mut [&mut remaining, &mut silent], &[1, 1]);
         Background::of(&broker).stop_heartbeats(&silent);
-        assert_takes_over_in_time(heard, &mut left);
+        assert_takes_over_after_timeout(heard, &mut remaining);
     });
 }
 
 #[test]
 fn heartbeats_keep_busy_member_in_group() {
     with_each_protocol(|protocol| {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = open(&store, TIME, BrokerConfig::new());
         let config = config(protocol, TIME);
         let (mut busy, mut other) = (member(&broker, &config), member(&broker, &config));
@@ -124,31 +124,31 @@ fn heartbeats_keep_busy_member_in_group() {
 #[test]
 fn closed_static_member_is_evicted_after_session_timeout() {
     with_each_protocol(|protocol| {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = open(&store, TIME, BrokerConfig::new());
         let config = config(protocol, TIME);
-        let mut left = member(&broker, &config);
-        poll_until(&mut [&mut left], &[2]);
+        let mut remaining = member(&broker, &config);
+        poll_until(&mut [&mut remaining], &[2]);
         let heard = Instant::now();
         let mut named = member(&broker, &config.group_instance_id("named"));
-        poll_until(&mut [&mut left, &mut named], &[1, 1]);
+        poll_until(&mut [&mut remaining, &mut named], &[1, 1]);
         named.close().unwrap();
-        assert_takes_over_in_time(heard, &mut left);
+        assert_takes_over_after_timeout(heard, &mut remaining);
     });
 }
 
 #[test]
 fn non_polling_member_is_evicted_after_max_poll_interval() {
     with_each_protocol(|protocol| {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = open(&store, LONG, BrokerConfig::new());
         let config = config(protocol, LONG);
-        let (mut stuck, mut left) =
+        let (mut stuck, mut remaining) =
             (member(&broker, &config.clone().max_poll_interval(TIME)), member(&broker, &config));
-        poll_until(&mut [&mut left], &[2]);
+        poll_until(&mut [&mut remaining], &[2]);
         let polled = Instant::now();
-        poll_until(&mut [&mut left, &mut stuck], &[1, 1]);
-        assert_takes_over_in_time(polled, &mut left);
+        poll_until(&mut [&mut remaining, &mut stuck], &[1, 1]);
+        assert_takes_over_after_timeout(polled, &mut remaining);
         assert!(matches!(stuck.commit_sync().unwrap_err().kind(), ErrorKind::CommitFailed { .. }));
     });
 }
@@ -156,53 +156,53 @@ fn non_polling_member_is_evicted_after_max_poll_interval() {
 #[test]
 fn blocked_poll_does_not_count_against_max_poll_interval() {
     with_each_protocol(|protocol| {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = open(&store, LONG, BrokerConfig::new());
         let mut idle = member(&broker, &config(protocol, LONG).max_poll_interval(3 * TIME));
         poll_until(&mut [&mut idle], &[2]);
         let before = broker.group("g").unwrap();
-        let began = Instant::now();
+        let start = Instant::now();
         assert!(idle.poll(4 * TIME).unwrap().is_empty());
-        assert!(4 * TIME <= began.elapsed());
+        assert!(4 * TIME <= start.elapsed());
         assert_eq!(broker.group("g").unwrap(), before);
     });
 }
 
 #[test]
 fn member_that_does_not_rejoin_is_evicted_after_rebalance_timeout() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     let config = config(GroupProtocol::Classic, LONG).max_poll_interval(TIME);
-    let began = Instant::now();
+    let start = Instant::now();
     let mut absent = member(&broker, &config);
     poll_until(&mut [&mut absent], &[2]);
     Background::of(&broker).stop_heartbeats(&absent); // also disables the max.poll.interval.ms check
     let mut next = member(&broker, &config);
     poll_until(&mut [&mut next], &[2]);
-    assert_in_time(began);
+    assert_not_early(start);
 }
 
 #[test]
 fn member_that_does_not_sync_is_evicted_after_rebalance_timeout() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     let config = config(GroupProtocol::Classic, LONG).max_poll_interval(TIME);
     let mut leader = member(&broker, &config);
     poll_until(&mut [&mut leader], &[2]);
-    let began = Instant::now();
+    let start = Instant::now();
     let mut absent = member(&broker, &config);
     absent.poll(Duration::ZERO).unwrap(); // joins
     leader.poll(Duration::ZERO).unwrap(); // computes the assignment
     Background::of(&broker).stop_heartbeats(&absent);
     assert_ne!(leader.assignment().len(), 2);
     poll_until(&mut [&mut leader], &[2]);
-    assert_in_time(began);
+    assert_not_early(start);
 }
 
 /// A listener that fails every revocation, so that its member keeps the partitions.
-struct Reluctant;
+struct FailOnRevoke;
 
-impl RebalanceListener for Reluctant {
+impl RebalanceListener for FailOnRevoke {
     fn on_partitions_revoked(&mut self, _: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
         Err("not yet".into())
     }
@@ -210,91 +210,91 @@ impl RebalanceListener for Reluctant {
 
 #[test]
 fn member_that_does_not_revoke_is_evicted_after_rebalance_timeout() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     let config = config(GroupProtocol::Consumer, LONG);
-    let began = Instant::now();
+    let start = Instant::now();
     let mut reluctant = broker.consumer(config.clone().max_poll_interval(TIME)).unwrap();
-    reluctant.subscribe_with(&["t"], Reluctant).unwrap();
+    reluctant.subscribe_with(&["t"], FailOnRevoke).unwrap();
     poll_until(&mut [&mut reluctant], &[2]);
     let mut next = member(&broker, &config);
     next.poll(Duration::ZERO).unwrap();
     let _ = reluctant.poll(Duration::ZERO); // fails, as would later polls
     Background::of(&broker).stop_heartbeats(&reluctant); // also disables the max.poll.interval.ms check
     poll_until(&mut [&mut next], &[2]);
-    assert_in_time(began);
+    assert_not_early(start);
 }
 
 #[test]
 fn new_group_waits_for_initial_rebalance_delay() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = open(&store, LONG, BrokerConfig::new().group_initial_rebalance_delay(TIME));
     let config = config(GroupProtocol::Classic, LONG);
-    let began = Instant::now();
+    let start = Instant::now();
     let (mut a, mut b) = (member(&broker, &config), member(&broker, &config));
     poll_until(&mut [&mut a, &mut b], &[1, 1]);
-    assert_in_time(began);
+    assert_not_early(start);
 }
 
 #[test]
 fn coordinator_respects_assignment_interval() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = open(&store, LONG, BrokerConfig::new().group_consumer_assignment_interval(TIME));
     let config = config(GroupProtocol::Consumer, LONG);
-    let began = Instant::now();
+    let start = Instant::now();
     let mut first = member(&broker, &config);
     poll_until(&mut [&mut first], &[2]);
     let mut second = member(&broker, &config);
     poll_until(&mut [&mut first, &mut second], &[1, 1]);
-    assert_in_time(began);
+    assert_not_early(start);
 }
 
 #[test]
 fn auto_commit_fires_after_its_interval() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     send_each(&broker, ["x"]);
     let config = config(GroupProtocol::Classic, LONG).enable_auto_commit(true).auto_commit_interval(TIME);
     let observer = consumer(&broker, "g");
-    let began = Instant::now();
+    let start = Instant::now();
     let mut reader = member(&broker, &config);
     while observer.committed(&[tp(0)]).unwrap()[0].1.is_none() {
-        assert!(began.elapsed() < PATIENCE);
+        assert!(start.elapsed() < TEST_TIMEOUT);
         reader.poll(Duration::from_millis(1)).unwrap();
     }
-    assert_in_time(began);
+    assert_not_early(start);
 }
 
 #[test]
 fn poll_returns_below_fetch_min_bytes_after_fetch_max_wait() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     send_each(&broker, ["x"]);
     let config = config(GroupProtocol::Classic, LONG).fetch_min_bytes(1 << 20).fetch_max_wait(TIME);
     let mut reader = broker.consumer(config).unwrap();
     reader.assign(&[tp(0)]).unwrap();
-    let began = Instant::now();
+    let start = Instant::now();
     assert_eq!(reader.poll(LONG).unwrap().len(), 1);
-    assert_in_time(began);
+    assert_not_early(start);
 }
 
 /// The minimum retention is one minute, so the expired offset is committed on a simulated clock that is years in the
 /// past.
 #[test]
 fn expired_offsets_are_removed_after_retention_check_interval() {
-    let (store, disk) = (Store::new(), SimulatedDisk::new());
+    let (store, disk) = (TestDir::new(), SimulatedDisk::new());
     let broker = disk.open_broker(store.dir.path(), BrokerConfig::new().offsets_topic_num_partitions(1)).unwrap();
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     consumer(&broker, "old").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
     broker.close().unwrap();
-    let began = Instant::now();
+    let start = Instant::now();
     let config = BrokerConfig::new().offsets_retention(Duration::from_secs(60)).offsets_retention_check_interval(TIME);
     let broker = store.open_with(config);
     consumer(&broker, "new").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
     while broker.group("old").is_ok() {
-        assert!(began.elapsed() < PATIENCE);
+        assert!(start.elapsed() < TEST_TIMEOUT);
         thread::yield_now();
     }
-    assert_in_time(began);
+    assert_not_early(start);
     assert!(broker.group("new").is_ok());
 }

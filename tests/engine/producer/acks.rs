@@ -8,13 +8,13 @@ use thalweg::simulation::{Background, Fault, OperationKind};
 use thalweg::{Acks, Broker, Durability, Error, ErrorKind, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
 use crate::support::{
-    HOUR, Simulated, Store, Wakes, all_values, assert_memory_is_back, block_on, eventually, fast, is_unknown, ready,
-    stall, tp,
+    HOUR, SimulatedBroker, TestDir, WakeCounter, all_values, assert_memory_released, block_on, eventually,
+    is_unknown_topic, no_fsync, ready, stall_writer, tp,
 };
 
 const MODES: [Durability; 3] = [Durability::Os, Durability::Interval, Durability::Fsync];
 
-fn with(broker: &Broker, acks: Acks) -> Producer {
+fn producer_with_acks(broker: &Broker, acks: Acks) -> Producer {
     broker.producer(ProducerConfig::new().acks(acks).linger(HOUR).max_block(Duration::ZERO)).unwrap()
 }
 
@@ -31,8 +31,8 @@ fn ends(broker: &Broker) -> (i64, i64) {
 #[test]
 fn acks_0_completes_before_write_without_offset() {
     for mode in MODES {
-        let simulated = Simulated::with_topic(1, in_mode(mode));
-        let producer = with(&simulated.broker, Acks::None);
+        let simulated = SimulatedBroker::with_topic(1, in_mode(mode));
+        let producer = producer_with_acks(&simulated.broker, Acks::None);
         let send = || producer.send(ProducerRecord::new("t", "v").key("key").timestamp(7)).unwrap();
         let seen = send().try_wait().unwrap().unwrap();
         assert_eq!((seen.offset, seen.timestamp, seen.partition), (-1, 7, tp(0)));
@@ -48,8 +48,8 @@ fn acks_0_completes_before_write_without_offset() {
 
 #[test]
 fn acks_0_counts_write_failures_without_reporting_them() {
-    let simulated = Simulated::with_topic(1, fast());
-    let producer = with(&simulated.broker, Acks::None);
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = producer_with_acks(&simulated.broker, Acks::None);
     let acks: Vec<_> = (0..3).map(|_| producer.send(ProducerRecord::new("t", "v")).unwrap()).collect();
     simulated.disk.fail(Fault::of(OperationKind::Write));
     producer.flush().unwrap();
@@ -57,28 +57,29 @@ fn acks_0_counts_write_failures_without_reporting_them() {
     let stats = producer.stats();
     assert_eq!((stats.record_send_total, stats.record_error_total), (0, 3));
     // Errors that are known at send time are still reported.
-    assert!(is_unknown(&producer.send(ProducerRecord::new("none", "v")).unwrap().wait().unwrap_err()));
+    assert!(is_unknown_topic(&producer.send(ProducerRecord::new("none", "v")).unwrap().wait().unwrap_err()));
 }
 
 #[test]
 fn acks_1_completes_after_write_before_sync() {
     for mode in MODES {
-        let simulated = Simulated::with_topic(1, in_mode(mode));
-        let producer = with(&simulated.broker, Acks::Leader);
+        let simulated = SimulatedBroker::with_topic(1, in_mode(mode));
+        let producer = producer_with_acks(&simulated.broker, Acks::Leader);
         for offset in 0..2 {
             let sent = producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
             assert_eq!((sent.offset, sent.durable_offset), (offset, 0), "{mode:?}");
             assert!(sent.durability < Durability::Fsync, "{mode:?}: {:?}", sent.durability);
         }
-        let shown = if mode == Durability::Fsync { 0 } else { 2 };
-        assert_eq!(ends(&simulated.broker), (2, shown), "{mode:?}: acks=1 must not wait for a sync");
+        let high_watermark = if mode == Durability::Fsync { 0 } else { 2 };
+        assert_eq!(ends(&simulated.broker), (2, high_watermark), "{mode:?}: acks=1 must not wait for a sync");
     }
 }
 
 #[test]
 fn acks_1_does_not_wait_for_blocked_sync() {
-    let simulated = Simulated::with_topic(1, in_mode(Durability::Fsync));
-    let (all, leader) = (with(&simulated.broker, Acks::All), with(&simulated.broker, Acks::Leader));
+    let simulated = SimulatedBroker::with_topic(1, in_mode(Durability::Fsync));
+    let (all, leader) =
+        (producer_with_acks(&simulated.broker, Acks::All), producer_with_acks(&simulated.broker, Acks::Leader));
     all.send(ProducerRecord::new("t", "the id of a producer is synced, too")).unwrap().wait().unwrap();
     let held = simulated.disk.hold_syncs();
     thread::scope(|scope| {
@@ -96,8 +97,8 @@ fn acks_1_does_not_wait_for_blocked_sync() {
 #[test]
 fn acks_all_completes_when_topic_durability_is_met() {
     for mode in MODES {
-        let simulated = Simulated::with_topic(1, in_mode(mode));
-        let producer = with(&simulated.broker, Acks::All);
+        let simulated = SimulatedBroker::with_topic(1, in_mode(mode));
+        let producer = producer_with_acks(&simulated.broker, Acks::All);
         let sent = producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
         assert_eq!((sent.offset, ends(&simulated.broker)), (0, (1, 1)), "{mode:?}");
         assert_eq!(sent.durable_offset, i64::from(mode == Durability::Fsync), "{mode:?}");
@@ -108,17 +109,17 @@ fn acks_all_completes_when_topic_durability_is_met() {
 /// `wait_timeout`, like `.await`, leaves the sync to the background thread.
 #[test]
 fn wait_timeout_can_be_retried_after_timeout() {
-    let simulated = Simulated::with_topic(1, in_mode(Durability::Fsync));
-    let producer = with(&simulated.broker, Acks::All);
+    let simulated = SimulatedBroker::with_topic(1, in_mode(Durability::Fsync));
+    let producer = producer_with_acks(&simulated.broker, Acks::All);
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
     for _ in 0..2 {
         let error = ack.wait_timeout(Duration::from_secs(1)).unwrap_err();
-        assert!(matches!(error.kind(), ErrorKind::Timeout { .. }) && !is_unknown(&error), "{error}");
+        assert!(matches!(error.kind(), ErrorKind::Timeout { .. }) && !is_unknown_topic(&error), "{error}");
         assert!(std::error::Error::source(&error).is_none(), "a plain timeout has no cause");
     }
     assert_eq!(ends(&simulated.broker), (1, 0), "the record should be written but not synced");
     assert!(ack.try_wait().is_none());
-    simulated.show();
+    simulated.sync_all();
     for _ in 0..2 {
         assert_eq!(ack.wait_timeout(Duration::ZERO).unwrap().offset, 0);
         assert_eq!(ack.try_wait().unwrap().unwrap().offset, 0);
@@ -128,41 +129,41 @@ fn wait_timeout_can_be_retried_after_timeout() {
 
 #[test]
 fn wait_timeout_returns_as_soon_as_record_is_durable() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, in_mode(Durability::Fsync));
     for limit in [HOUR, Duration::MAX] {
-        let ack = with(&broker, Acks::All).send(ProducerRecord::new("t", "v")).unwrap();
+        let ack = producer_with_acks(&broker, Acks::All).send(ProducerRecord::new("t", "v")).unwrap();
         assert!(ack.wait_timeout(limit).is_ok());
     }
 }
 
 #[test]
 fn try_wait_does_not_end_linger() {
-    let simulated = Simulated::with_topic(1, fast());
-    let producer = with(&simulated.broker, Acks::All);
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = producer_with_acks(&simulated.broker, Acks::All);
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
     assert!(ack.try_wait().is_none());
     assert!(ack.try_wait().is_none());
     assert_eq!(ends(&simulated.broker), (0, 0));
-    simulated.pass(HOUR);
+    simulated.advance(HOUR);
     assert_eq!(ack.try_wait().unwrap().unwrap().offset, 0, "linger.ms has elapsed");
 }
 
 #[test]
 fn awaiting_ack_ends_linger_and_waits_for_background_sync() {
-    let simulated = Simulated::with_topic(1, in_mode(Durability::Fsync));
-    let producer = with(&simulated.broker, Acks::All);
-    let (mut ack, wakes) = (producer.send(ProducerRecord::new("t", "v")).unwrap(), Wakes::new());
+    let simulated = SimulatedBroker::with_topic(1, in_mode(Durability::Fsync));
+    let producer = producer_with_acks(&simulated.broker, Acks::All);
+    let (mut ack, wakes) = (producer.send(ProducerRecord::new("t", "v")).unwrap(), WakeCounter::new());
     assert!(wakes.poll(&mut ack).is_pending());
     assert_eq!((ends(&simulated.broker), wakes.count()), ((1, 0), 0));
-    simulated.show();
+    simulated.sync_all();
     assert_eq!(wakes.count(), 1);
     assert_eq!(ready(wakes.poll(&mut ack)).unwrap().offset, 0);
 }
 
 #[test]
 fn tokio_tasks_await_acks_concurrently() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(3, in_mode(Durability::Fsync));
     let producer = std::sync::Arc::new(broker.producer(ProducerConfig::new()).unwrap());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
@@ -191,10 +192,10 @@ fn tokio_tasks_await_acks_concurrently() {
 #[test]
 fn awaiting_task_is_woken_when_another_thread_writes_its_batch() {
     for drops in [false, true] {
-        let simulated = Simulated::with_topic(1, in_mode(Durability::Fsync));
-        let producer = with(&simulated.broker, Acks::All);
+        let simulated = SimulatedBroker::with_topic(1, in_mode(Durability::Fsync));
+        let producer = producer_with_acks(&simulated.broker, Acks::All);
         let send = || producer.send(ProducerRecord::new("t", "v")).unwrap();
-        let (waits, mut awaits, wakes) = (send(), send(), Wakes::new());
+        let (waits, mut awaits, wakes) = (send(), send(), WakeCounter::new());
         let held = simulated.disk.hold_writes();
         thread::scope(|scope| {
             let syncs = scope.spawn(|| waits.wait().unwrap().offset);
@@ -215,14 +216,14 @@ fn awaiting_task_is_woken_when_another_thread_writes_its_batch() {
 
 #[test]
 fn dropping_ack_does_not_cancel_send() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let producer = with(&broker, Acks::All);
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = producer_with_acks(&broker, Acks::All);
     producer.send(ProducerRecord::new("t", "detached")).unwrap().detach();
     drop(producer.send(ProducerRecord::new("t", "dropped")).unwrap());
     let polled = producer.send(ProducerRecord::new("t", "polled and dropped")).unwrap();
     let mut polled = Box::pin(polled);
-    drop(Wakes::new().poll(&mut polled));
+    drop(WakeCounter::new().poll(&mut polled));
     drop(polled);
     producer.flush().unwrap();
     assert_eq!(all_values(&broker).len(), 3);
@@ -234,9 +235,9 @@ fn records(middle: ProducerRecord<'_>) -> [ProducerRecord<'_>; 3] {
 
 #[test]
 fn send_all_fails_only_the_rejected_record() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().max_message_bytes(1000));
-    let producer = with(&broker, Acks::All);
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().max_message_bytes(1000));
+    let producer = producer_with_acks(&broker, Acks::All);
     let large = vec![0; 2000];
     let send = || producer.send_all(records(ProducerRecord::new("t", &large))).unwrap();
     let is_bad = |error: &Error| matches!(error.kind(), ErrorKind::RecordTooLarge { limit: 1000, .. });
@@ -251,23 +252,23 @@ fn send_all_fails_only_the_rejected_record() {
     }
     send().detach();
     let missing = producer.send_all(records(ProducerRecord::new("none", "v"))).unwrap().wait_each();
-    assert!(is_unknown(missing[1].as_ref().unwrap_err()) && missing[2].is_ok());
+    assert!(is_unknown_topic(missing[1].as_ref().unwrap_err()) && missing[2].is_ok());
     assert_eq!(all_values(&broker).len(), 10);
     let none = producer.send_all([]).unwrap();
     assert!(none.is_empty() && none.wait().unwrap().is_empty());
-    assert_memory_is_back(&producer);
+    assert_memory_released(&producer);
 }
 
 #[test]
 fn send_all_reports_illegal_argument_per_record() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let producer = with(&broker, Acks::All);
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = producer_with_acks(&broker, Acks::All);
     let sent = producer.send_all(records(ProducerRecord::new("t", "v").partition(-1))).unwrap();
     let outcomes = sent.wait_each();
-    let is_refused = |error: &Error| matches!(error.kind(), ErrorKind::IllegalArgument { .. });
+    let is_illegal_argument = |error: &Error| matches!(error.kind(), ErrorKind::IllegalArgument { .. });
     assert_eq!(
-        outcomes.iter().map(|outcome| outcome.as_ref().err().is_some_and(is_refused)).collect::<Vec<_>>(),
+        outcomes.iter().map(|outcome| outcome.as_ref().err().is_some_and(is_illegal_argument)).collect::<Vec<_>>(),
         [false, true, false]
     );
     assert_eq!(all_values(&broker).len(), 2);
@@ -279,8 +280,8 @@ fn send_all_reports_illegal_argument_per_record() {
 #[test]
 fn failed_batch_fails_only_its_own_records() {
     for acks in [Acks::Leader, Acks::All] {
-        let simulated = Simulated::with_topic(2, fast());
-        let producer = with(&simulated.broker, acks);
+        let simulated = SimulatedBroker::with_topic(2, no_fsync());
+        let producer = producer_with_acks(&simulated.broker, acks);
         let send = |number| producer.send(ProducerRecord::new("t", "v").partition(number)).unwrap();
         let before = [send(0), send(1)];
         producer.flush().unwrap();
@@ -300,24 +301,24 @@ fn failed_batch_fails_only_its_own_records() {
         }
         let stats = producer.stats();
         assert_eq!((stats.record_send_total, stats.record_error_total), (5, 3));
-        assert_memory_is_back(&producer);
+        assert_memory_released(&producer);
     }
 }
 
 #[test]
 fn close_timeout_fails_records_queued_after_blocked_write() {
-    let simulated = Simulated::with_topic(1, fast());
-    let producer = with(&simulated.broker, Acks::All);
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = producer_with_acks(&simulated.broker, Acks::All);
     let send = || producer.send(ProducerRecord::new("t", "v")).unwrap();
     let (writes, waits) = (send(), send());
     let held = simulated.disk.hold_writes();
     thread::scope(|scope| {
         scope.spawn(|| drop(writes.wait()));
         held.wait_for(1);
-        let (mut awaits, wakes) = (send(), Wakes::new());
+        let (mut awaits, wakes) = (send(), WakeCounter::new());
         assert!(wakes.poll(&mut awaits).is_pending());
         let mut waits = waits;
-        let also = Wakes::new();
+        let also = WakeCounter::new();
         assert!(also.poll(&mut waits).is_pending());
         producer.close_timeout(Duration::ZERO).unwrap_err();
         assert_eq!(
@@ -343,10 +344,10 @@ fn close_timeout_fails_records_queued_after_blocked_write() {
 /// The queue holds more batches than one `send` call writes on behalf of other threads.
 #[test]
 fn drop_writes_all_queued_batches() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = simulated.broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
     thread::scope(|scope| {
-        let (held, writer) = stall(scope, &simulated.disk, &producer, b"first".to_vec());
+        let (held, writer) = stall_writer(scope, &simulated.disk, &producer, b"first".to_vec());
         for _ in 0..200 {
             producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap().detach();
         }
@@ -361,8 +362,8 @@ fn drop_writes_all_queued_batches() {
 /// not wait for it, so queued records may fail. Their acknowledgements must report that.
 #[test]
 fn drop_during_concurrent_write_loses_no_record_silently() {
-    let simulated = Simulated::with_topic(1, fast());
-    let producer = with(&simulated.broker, Acks::All);
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = producer_with_acks(&simulated.broker, Acks::All);
     let is_dropping = AtomicBool::new(false);
     let send = |producer: &Producer| producer.send(ProducerRecord::new("t", "v")).unwrap();
     let writes = send(&producer);
@@ -370,7 +371,7 @@ fn drop_during_concurrent_write_loses_no_record_silently() {
     thread::scope(|scope| {
         let writer = scope.spawn(|| writes.wait());
         held.wait_for(1);
-        let line = [send(&producer), send(&producer)];
+        let queued = [send(&producer), send(&producer)];
         let is_dropping = &is_dropping;
         let dropper = scope.spawn(move || {
             is_dropping.store(true, Ordering::SeqCst);
@@ -383,7 +384,7 @@ fn drop_during_concurrent_write_loses_no_record_silently() {
         drop(held);
         dropper.join().unwrap();
         assert_eq!(writer.join().unwrap().unwrap().offset, 0);
-        for (offset, ack) in (1..).zip(line) {
+        for (offset, ack) in (1..).zip(queued) {
             match ack.wait() {
                 Ok(sent) => assert_eq!(sent.offset, offset),
                 Err(error) => assert!(matches!(error.kind(), ErrorKind::Closed), "{error}"),

@@ -10,19 +10,21 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
-use crate::support::{Simulated, Store, all_values, fast, open_read_only, parked, producer, ready, send_each, tp};
+use crate::support::{
+    SimulatedBroker, TestDir, all_values, no_fsync, open_read_only, pending_fetch, producer, ready, send_each, tp,
+};
 
 const SEGMENT: &str = "00000000000000000000.log";
 const TIME: i64 = 1_700_000_000_000;
 
 /// Returns an encoded batch with one 50-byte record per key, as a producer would send it.
-fn finished(codec: Compression, keys: &[Option<&str>]) -> Vec<u8> {
-    finished_at(codec, keys, TIME)
+fn encoded_batch(codec: Compression, keys: &[Option<&str>]) -> Vec<u8> {
+    encoded_batch_at(codec, keys, TIME)
 }
 
-fn finished_at(codec: Compression, keys: &[Option<&str>], time: i64) -> Vec<u8> {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().message_timestamp_after_max(Duration::MAX));
+fn encoded_batch_at(codec: Compression, keys: &[Option<&str>], time: i64) -> Vec<u8> {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().message_timestamp_after_max(Duration::MAX));
     let config = ProducerConfig::new().compression_type(codec).linger(Duration::from_secs(3600)).batch_size(1 << 20);
     let config = config.enable_idempotence(false); // the same batch is appended repeatedly
     let producer = broker.producer(config).unwrap();
@@ -44,8 +46,8 @@ fn codecs() -> impl Iterator<Item = Compression> {
 }
 
 /// Appends `batch` to a topic with `config` and returns the error.
-fn refusal(config: TopicConfig, batch: &[u8]) -> Error {
-    let store = Store::new();
+fn append_error(config: TopicConfig, batch: &[u8]) -> Error {
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, config);
     let partition = broker.partition(&tp(0)).unwrap();
     let error = partition.append_batch(batch, Acks::All).unwrap_err();
@@ -55,19 +57,19 @@ fn refusal(config: TopicConfig, batch: &[u8]) -> Error {
         "a rejected batch must leave the log empty"
     );
     assert_eq!(error.partition(), Some(&tp(0)));
-    partition.append_batch(&finished(Compression::None, &[Some("k")]), Acks::All).unwrap();
+    partition.append_batch(&encoded_batch(Compression::None, &[Some("k")]), Acks::All).unwrap();
     error
 }
 
 #[test]
 fn append_batch_assigns_offsets_between_producer_records() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let partition = broker.partition(&tp(0)).unwrap();
     send_each(&broker, ["first"]);
     let mut end = 1;
     for codec in codecs() {
-        let appended = partition.append_batch(&finished(codec, &[None, Some("k"), None]), Acks::All).unwrap();
+        let appended = partition.append_batch(&encoded_batch(codec, &[None, Some("k"), None]), Acks::All).unwrap();
         assert_eq!((appended.base_offset, appended.last_offset), (end, end + 2), "{codec}");
         assert_eq!((appended.log_append_time, appended.is_duplicate), (None, false));
         end += 3;
@@ -83,9 +85,9 @@ fn append_batch_assigns_offsets_between_producer_records() {
 #[test]
 fn append_batch_recompresses_only_for_topic_codec() {
     let codec_of_log = |source: Compression, config: TopicConfig| {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = store.open_with_topic(1, config);
-        let batch = finished(source, &[None; 20]);
+        let batch = encoded_batch(source, &[None; 20]);
         broker.partition(&tp(0)).unwrap().append_batch(&batch, Acks::Leader).unwrap();
         assert_eq!(all_values(&broker), [[b'v'; 50]; 20]);
         broker.close().unwrap();
@@ -93,10 +95,10 @@ fn append_batch_recompresses_only_for_topic_codec() {
         (stored[22] & 7, stored[16..] == batch[16..])
     };
     for (id, source) in codecs().map(|codec| (codec_id(codec), codec)) {
-        assert_eq!(codec_of_log(source, fast()), (id, true), "{source}");
+        assert_eq!(codec_of_log(source, no_fsync()), (id, true), "{source}");
         for target in codecs() {
             let expected = (codec_id(target), target == source);
-            assert_eq!(codec_of_log(source, fast().compression_type(target)), expected, "{source} to {target}");
+            assert_eq!(codec_of_log(source, no_fsync().compression_type(target)), expected, "{source} to {target}");
         }
     }
 }
@@ -113,61 +115,61 @@ fn codec_id(codec: Compression) -> u8 {
 
 #[test]
 fn invalid_batch_fails_with_kafka_error_code() {
-    let one = finished(Compression::None, &[Some("k")]);
+    let one = encoded_batch(Compression::None, &[Some("k")]);
     let mut damaged = one.clone();
     *damaged.last_mut().unwrap() ^= 1;
-    let error = refusal(fast(), &damaged);
+    let error = append_error(no_fsync(), &damaged);
     assert!(matches!(error.kind(), ErrorKind::CorruptMessage { .. }) && !error.is_storage(), "{error}");
     assert_eq!(error.kafka_code(), 2);
 
-    let error = refusal(fast(), &[&one[..], &one].concat());
+    let error = append_error(no_fsync(), &[&one[..], &one].concat());
     assert!(matches!(error.kind(), ErrorKind::InvalidRecord { .. }), "{error}");
     assert_eq!((error.kafka_code(), error.record_errors()), (87, &[][..]));
 
-    let compacted = fast().cleanup_policy(CleanupPolicy::Compact);
-    let error = refusal(compacted, &finished(Compression::None, &[None, Some("k"), None]));
+    let compacted = no_fsync().cleanup_policy(CleanupPolicy::Compact);
+    let error = append_error(compacted, &encoded_batch(Compression::None, &[None, Some("k"), None]));
     assert!(matches!(error.kind(), ErrorKind::InvalidRecord { .. }), "{error}");
     assert_eq!(error.record_errors().iter().map(|error| error.index).collect::<Vec<_>>(), [0, 2]);
 
-    let late = finished_at(Compression::None, &[Some("k"); 2], i64::MAX / 2);
-    let error = refusal(fast(), &late);
+    let late = encoded_batch_at(Compression::None, &[Some("k"); 2], i64::MAX / 2);
+    let error = append_error(no_fsync(), &late);
     assert!(matches!(error.kind(), ErrorKind::InvalidTimestamp { timestamp, .. } if *timestamp == i64::MAX / 2));
     assert_eq!((error.kafka_code(), error.record_errors().len()), (32, 2));
 
-    let error = refusal(fast().max_message_bytes(200), &finished(Compression::None, &[None; 9]));
+    let error = append_error(no_fsync().max_message_bytes(200), &encoded_batch(Compression::None, &[None; 9]));
     assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { limit: 200, .. }), "{error}");
-    let error = refusal(fast().internal_segment_bytes(300), &finished(Compression::None, &[None; 9]));
+    let error = append_error(no_fsync().internal_segment_bytes(300), &encoded_batch(Compression::None, &[None; 9]));
     assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { limit: 300, .. }), "{error}");
 
     let mut old = one;
     old[16] = 1;
-    assert!(matches!(refusal(fast(), &old).kind(), ErrorKind::UnsupportedVersion { .. }));
+    assert!(matches!(append_error(no_fsync(), &old).kind(), ErrorKind::UnsupportedVersion { .. }));
 }
 
 #[test]
 fn append_batch_rejects_internal_topic() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = crate::support::consumer(&broker, "group");
     consumer.commit_sync_offsets(&[(tp(0), thalweg::OffsetAndMetadata::new(0))]).unwrap();
     let partition = broker.partition(&TopicPartition::new("__consumer_offsets", 0)).unwrap();
-    let error = partition.append_batch(&finished(Compression::None, &[Some("k")]), Acks::All).unwrap_err();
+    let error = partition.append_batch(&encoded_batch(Compression::None, &[Some("k")]), Acks::All).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
 }
 
 #[test]
 fn append_batch_fails_at_store_limit() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().store_max_bytes(Some(1000)));
-    broker.create_topic("t", 1, fast().compression_type(Compression::None)).unwrap();
+    broker.create_topic("t", 1, no_fsync().compression_type(Compression::None)).unwrap();
     let partition = broker.partition(&tp(0)).unwrap();
-    let batch = finished(Compression::None, &[None; 10]);
+    let batch = encoded_batch(Compression::None, &[None; 10]);
     partition.append_batch(&batch, Acks::All).unwrap();
     let error = partition.append_batch(&batch, Acks::All).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::StoreFull { limit: 1000, .. }) && error.is_retriable(), "{error}");
     for codec in codecs().filter(|codec| *codec != Compression::None) {
         // The limit applies to the stored size, and this topic stores batches uncompressed.
-        let small = finished(codec, &[None; 6]);
+        let small = encoded_batch(codec, &[None; 6]);
         assert!(small.len() < 300);
         let error = partition.append_batch(&small, Acks::All).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::StoreFull { .. }), "{codec}: {error}");
@@ -176,10 +178,10 @@ fn append_batch_fails_at_store_limit() {
 
 #[test]
 fn append_batch_fails_on_deleted_read_only_or_closed_partition() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let batch = finished(Compression::None, &[None]);
-    broker.create_topic("gone", 1, fast()).unwrap();
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let batch = encoded_batch(Compression::None, &[None]);
+    broker.create_topic("gone", 1, no_fsync()).unwrap();
     let gone = broker.partition(&TopicPartition::new("gone", 0)).unwrap();
     broker.delete_topic("gone").unwrap();
     let error = gone.append_batch(&batch, Acks::All).unwrap_err();
@@ -198,23 +200,23 @@ fn append_batch_fails_on_deleted_read_only_or_closed_partition() {
 /// Defends D5.
 #[test]
 fn append_batch_waits_for_sync_only_with_acks_all() {
-    let simulated = Simulated::with_topic(1, TopicConfig::new());
+    let simulated = SimulatedBroker::with_topic(1, TopicConfig::new());
     let partition = simulated.broker.partition(&tp(0)).unwrap();
-    let batch = finished(Compression::None, &[None; 2]);
+    let batch = encoded_batch(Compression::None, &[None; 2]);
     for (acks, ends) in [(Acks::Leader, (2, 0)), (Acks::All, (4, 4)), (Acks::None, (6, 4))] {
         partition.append_batch(&batch, acks).unwrap();
         assert_eq!((partition.log_end().unwrap(), partition.high_watermark().unwrap()), ends, "{acks:?}");
     }
-    simulated.show();
+    simulated.sync_all();
     assert_eq!(partition.high_watermark().unwrap(), 6, "the append should have scheduled a sync");
 }
 
 #[test]
 fn append_batch_wakes_waiting_fetches() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let partition = simulated.broker.partition(&tp(0)).unwrap();
-    let (mut future, wakes) = parked(&partition, 0, Default::default());
-    partition.append_batch(&finished(Compression::None, &[None; 3]), Acks::Leader).unwrap();
+    let (mut future, wakes) = pending_fetch(&partition, 0, Default::default());
+    partition.append_batch(&encoded_batch(Compression::None, &[None; 3]), Acks::Leader).unwrap();
     assert_eq!(wakes.count(), 1);
     let fetched = ready(wakes.poll(&mut future)).unwrap();
     assert_eq!(fetched.decode(true).unwrap().iter().count(), 3);
@@ -222,11 +224,11 @@ fn append_batch_wakes_waiting_fetches() {
 
 #[test]
 fn append_batch_returns_log_append_time() {
-    let store = Store::new();
+    let store = TestDir::new();
     let config = TopicConfig::new().message_timestamp_type(TimestampType::LogAppendTime);
     let broker = store.open_with_topic(1, config);
     let partition = broker.partition(&tp(0)).unwrap();
-    let appended = partition.append_batch(&finished(Compression::None, &[None; 2]), Acks::All).unwrap();
+    let appended = partition.append_batch(&encoded_batch(Compression::None, &[None; 2]), Acks::All).unwrap();
     let time = appended.log_append_time.unwrap();
     assert!(TIME < time);
     let records = partition.fetch(0, &Default::default()).unwrap().decode(true).unwrap();
@@ -235,19 +237,19 @@ fn append_batch_returns_log_append_time() {
 
 #[test]
 fn concurrent_append_batch_calls_get_disjoint_offsets() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let partition = broker.partition(&tp(0)).unwrap();
-    let batch = finished(Compression::None, &[None; 3]);
+    let batch = encoded_batch(Compression::None, &[None; 3]);
     let append = || {
         let appends = (0..20).map(|_| partition.append_batch(&batch, Acks::All).unwrap());
         appends.map(|appended| (appended.base_offset, appended.last_offset)).collect::<Vec<_>>()
     };
-    let places: BTreeSet<_> = thread::scope(|scope| {
+    let offset_ranges: BTreeSet<_> = thread::scope(|scope| {
         let threads: Vec<_> = (0..4).map(|_| scope.spawn(append)).collect();
         producer(&broker).close().unwrap();
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
-    assert!(places.iter().copied().eq((0..80).map(|number| (3 * number, 3 * number + 2))));
+    assert!(offset_ranges.iter().copied().eq((0..80).map(|number| (3 * number, 3 * number + 2))));
     assert_eq!(partition.high_watermark().unwrap(), 240);
 }

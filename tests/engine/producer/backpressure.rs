@@ -22,7 +22,7 @@ const THREADS: u64 = 8;
 const RECORDS: u64 = 150;
 
 /// The timeout of a round, which normally takes a few tenths of a second.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// SplitMix64.
 struct Random(u64);
@@ -39,12 +39,12 @@ impl Random {
 #[derive(Default)]
 struct Counts {
     /// Callbacks that were registered, and callbacks that ran.
-    asked: AtomicU64,
+    registered: AtomicU64,
     called: AtomicU64,
     /// Records that were acknowledged, that failed, and that the send call rejected.
     stored: AtomicU64,
     failed: AtomicU64,
-    refused: AtomicU64,
+    rejected: AtomicU64,
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn stress_completes_every_send_and_releases_all_memory() {
         let (ended, has_ended) = channel::<()>();
         let watching = Arc::clone(&counts);
         let watcher = thread::spawn(move || {
-            if has_ended.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+            if has_ended.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout) {
                 let _ = writeln!(std::io::stderr(), "the round with seed {seed} hangs: {}", watching.text());
                 std::process::abort();
             }
@@ -94,7 +94,7 @@ fn round(seed: u64, counts: &Arc<Counts>) {
                 scope.spawn(move || send(producer, Random(seed << 8 | thread), counts))
             })
             .collect();
-        scope.spawn(|| change(&broker, &is_over, Random(!seed)));
+        scope.spawn(|| change_topics(&broker, &is_over, Random(!seed)));
         scope.spawn(|| {
             let mut random = Random(seed ^ 0xf1);
             for _ in 0..random.below(20) {
@@ -113,12 +113,12 @@ fn round(seed: u64, counts: &Arc<Counts>) {
     let _ = producer.close();
     let stats = producer.stats();
     assert_eq!(stats.buffer_available_bytes, stats.buffer_total_bytes, "seed {seed}: memory was not released");
-    let (asked, called) = (counts.asked.load(Ordering::Acquire), counts.called.load(Ordering::Acquire));
-    assert_eq!(asked, called, "seed {seed}: every registered callback must run");
+    let (registered, called) = (counts.registered.load(Ordering::Acquire), counts.called.load(Ordering::Acquire));
+    assert_eq!(registered, called, "seed {seed}: every registered callback must run");
 }
 
 /// Creates, alters and deletes topics until `is_over` is set.
-fn change(broker: &Broker, is_over: &AtomicBool, mut random: Random) {
+fn change_topics(broker: &Broker, is_over: &AtomicBool, mut random: Random) {
     let mut partitions = 2;
     while !is_over.load(Ordering::Acquire) {
         let config = topic(&mut random);
@@ -142,14 +142,14 @@ fn send(producer: &Producer, mut random: Random, counts: &Arc<Counts>) {
         let topic = if random.below(4) == 0 { "comes" } else { "stays" };
         let record = ProducerRecord::new(topic, &value[..random.below(1200) as usize]).key("k");
         let sent = match random.below(5) {
-            0 => producer.try_send(record).map_err(|refused| refused.error),
+            0 => producer.try_send(record).map_err(|rejected| rejected.error),
             1 => block_on(producer.send_async(record)),
             2 => {
                 let records = [record.clone(), record.clone(), record];
                 match producer.send_all(records) {
                     Ok(all) => {
                         for outcome in all.wait_each() {
-                            counts.note(outcome.map(drop));
+                            counts.record(outcome.map(drop));
                         }
                         continue;
                     }
@@ -160,33 +160,33 @@ fn send(producer: &Producer, mut random: Random, counts: &Arc<Counts>) {
         };
         match sent {
             Ok(ack) if random.below(3) == 0 => {
-                counts.asked.fetch_add(1, Ordering::AcqRel);
+                counts.registered.fetch_add(1, Ordering::AcqRel);
                 let counts = Arc::clone(counts);
                 ack.on_complete(move |outcome| {
                     counts.called.fetch_add(1, Ordering::AcqRel);
-                    counts.note(outcome.map(drop));
+                    counts.record(outcome.map(drop));
                 });
             }
             Ok(ack) => acks.push(ack),
             Err(error) => {
                 let is_known = matches!(error.kind(), ErrorKind::Closed | ErrorKind::BufferExhausted { .. });
                 assert!(is_known, "{error}");
-                counts.refused.fetch_add(1, Ordering::Relaxed);
+                counts.rejected.fetch_add(1, Ordering::Relaxed);
             }
         }
         if random.below(20) == 0 {
             for ack in acks.drain(..) {
-                counts.note(block_on(ack).map(drop));
+                counts.record(block_on(ack).map(drop));
             }
         }
     }
     for ack in acks {
-        counts.note(ack.wait().map(drop));
+        counts.record(ack.wait().map(drop));
     }
 }
 
 impl Counts {
-    fn note(&self, outcome: thalweg::Result<()>) {
+    fn record(&self, outcome: thalweg::Result<()>) {
         let count = if outcome.is_ok() { &self.stored } else { &self.failed };
         count.fetch_add(1, Ordering::Relaxed);
     }
@@ -197,9 +197,9 @@ impl Counts {
             "{} stored, {} failed, {} rejected, {} of {} callbacks",
             load(&self.stored),
             load(&self.failed),
-            load(&self.refused),
+            load(&self.rejected),
             load(&self.called),
-            load(&self.asked)
+            load(&self.registered)
         )
     }
 }

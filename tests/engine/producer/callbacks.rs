@@ -11,20 +11,22 @@ use thalweg::{
     RecordMetadata, Result, TopicConfig,
 };
 
-use crate::support::{HOUR, Simulated, Store, all_values, assert_memory_is_back, eventually, fast, producer, tp};
+use crate::support::{
+    HOUR, SimulatedBroker, TestDir, all_values, assert_memory_released, eventually, no_fsync, producer, tp,
+};
 
 /// The calls of callbacks, as pairs of callback number and offset. A failure has offset -1.
 #[derive(Clone, Debug, Default)]
-struct Told(Arc<Mutex<Vec<(usize, i64)>>>);
+struct CallbackLog(Arc<Mutex<Vec<(usize, i64)>>>);
 
-impl Told {
+impl CallbackLog {
     /// Returns a callback that records its outcome under `number`.
-    fn of(&self, number: usize) -> impl FnOnce(Result<RecordMetadata>) + Send + 'static {
-        let told = self.clone();
-        move |outcome| told.note(number, &outcome)
+    fn callback(&self, number: usize) -> impl FnOnce(Result<RecordMetadata>) + Send + 'static {
+        let calls = self.clone();
+        move |outcome| calls.record(number, &outcome)
     }
 
-    fn note(&self, number: usize, outcome: &Result<RecordMetadata>) {
+    fn record(&self, number: usize, outcome: &Result<RecordMetadata>) {
         self.0.lock().unwrap().push((number, outcome.as_ref().map_or(-1, |sent| sent.offset)));
     }
 
@@ -37,7 +39,7 @@ impl Told {
     }
 }
 
-fn patient() -> ProducerConfig {
+fn long_linger() -> ProducerConfig {
     ProducerConfig::new().linger(HOUR).max_block(Duration::ZERO)
 }
 
@@ -46,37 +48,37 @@ fn callbacks_run_once_in_partition_order() {
     const THREADS: usize = 4;
     const RECORDS: usize = 200;
     for mode in [Durability::Os, Durability::Fsync] {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = store.open_with_topic(2, TopicConfig::new().durability(mode));
         let producer = broker.producer(ProducerConfig::new().batch_size(300)).unwrap();
-        let told = [Told::default(), Told::default()];
+        let calls = [CallbackLog::default(), CallbackLog::default()];
         thread::scope(|scope| {
             for thread in 0..THREADS {
-                let (producer, told) = (&producer, &told);
+                let (producer, calls) = (&producer, &calls);
                 scope.spawn(move || {
                     for number in 0..RECORDS {
                         let record = ProducerRecord::new("t", "v").partition(number as i32 % 2);
-                        let call = told[number % 2].of(thread * RECORDS + number);
+                        let call = calls[number % 2].callback(thread * RECORDS + number);
                         producer.send(record).unwrap().on_complete(call);
                     }
                 });
             }
         });
         producer.flush().unwrap();
-        for told in told {
-            eventually("all callbacks", || told.len() == THREADS * RECORDS / 2);
-            let told = told.all();
+        for calls in calls {
+            eventually("all callbacks", || calls.len() == THREADS * RECORDS / 2);
+            let calls = calls.all();
             for thread in 0..THREADS {
                 // Order holds only per thread: a record may be written before its callback is registered, which then
                 // runs late.
-                let own = || told.iter().filter(|(number, _)| number / RECORDS == thread);
+                let own = || calls.iter().filter(|(number, _)| number / RECORDS == thread);
                 assert!(own().map(|(number, _)| number).is_sorted(), "{mode:?}: callbacks must run in send order");
-                assert!(own().map(|(_, offset)| offset).is_sorted(), "{mode:?}: {told:?}");
+                assert!(own().map(|(_, offset)| offset).is_sorted(), "{mode:?}: {calls:?}");
                 assert_eq!(own().count(), RECORDS / 2);
             }
-            let mut offsets: Vec<_> = told.iter().map(|(_, offset)| *offset).collect();
+            let mut offsets: Vec<_> = calls.iter().map(|(_, offset)| *offset).collect();
             offsets.sort_unstable();
-            assert!(offsets.into_iter().eq(0..told.len() as i64), "{mode:?}: each callback must run once");
+            assert!(offsets.into_iter().eq(0..calls.len() as i64), "{mode:?}: each callback must run once");
         }
     }
 }
@@ -84,96 +86,96 @@ fn callbacks_run_once_in_partition_order() {
 #[test]
 fn callback_runs_without_flush_or_wait() {
     for acks in [Acks::None, Acks::Leader, Acks::All] {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Fsync));
         let producer = broker.producer(ProducerConfig::new().acks(acks)).unwrap();
-        let told = Told::default();
+        let calls = CallbackLog::default();
         for number in 0..3 {
-            producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number));
+            producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(calls.callback(number));
         }
-        eventually("callbacks from the background threads", || told.len() == 3);
+        eventually("callbacks from the background threads", || calls.len() == 3);
         let offset = |number| if acks == Acks::None { -1 } else { number };
-        assert_eq!(told.all(), [(0, offset(0)), (1, offset(1)), (2, offset(2))], "{acks:?}");
+        assert_eq!(calls.all(), [(0, offset(0)), (1, offset(1)), (2, offset(2))], "{acks:?}");
     }
 }
 
 #[test]
 fn callback_runs_when_record_is_synced() {
-    let simulated = Simulated::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
-    let producer = simulated.broker.producer(patient()).unwrap();
-    let told = Told::default();
-    producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(0));
-    assert_eq!(told.len(), 0);
-    simulated.pass(HOUR);
-    assert_eq!((told.len(), all_values(&simulated.broker).len()), (0, 0), "the record is written but not yet synced");
-    simulated.show();
-    assert_eq!(told.all(), [(0, 0)]);
+    let simulated = SimulatedBroker::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
+    let producer = simulated.broker.producer(long_linger()).unwrap();
+    let calls = CallbackLog::default();
+    producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(calls.callback(0));
+    assert_eq!(calls.len(), 0);
+    simulated.advance(HOUR);
+    assert_eq!((calls.len(), all_values(&simulated.broker).len()), (0, 0), "the record is written but not yet synced");
+    simulated.sync_all();
+    assert_eq!(calls.all(), [(0, 0)]);
     // The callback also runs if another caller's `wait` performs the sync.
-    producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(1));
+    producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(calls.callback(1));
     producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
     Background::of(&simulated.broker).run_timers();
-    assert_eq!(told.all(), [(0, 0), (1, 1)]);
+    assert_eq!(calls.all(), [(0, 0), (1, 1)]);
 }
 
 #[test]
 fn callback_on_completed_ack_runs_immediately() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let producer = broker.producer(patient()).unwrap();
-    let told = Told::default();
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = broker.producer(long_linger()).unwrap();
+    let calls = CallbackLog::default();
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
     producer.flush().unwrap();
-    ack.on_complete(told.of(0));
-    assert_eq!(told.all(), [(0, 0)]);
-    producer.send(ProducerRecord::new("none", "v")).unwrap().on_complete(told.of(1));
-    assert_eq!(told.all()[1], (1, -1), "a rejected record completes immediately");
+    ack.on_complete(calls.callback(0));
+    assert_eq!(calls.all(), [(0, 0)]);
+    producer.send(ProducerRecord::new("none", "v")).unwrap().on_complete(calls.callback(1));
+    assert_eq!(calls.all()[1], (1, -1), "a rejected record completes immediately");
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
     drop(producer);
-    ack.on_complete(told.of(2));
-    assert_eq!(told.all()[2], (2, 1), "the callback must run after the producer is dropped");
+    ack.on_complete(calls.callback(2));
+    assert_eq!(calls.all()[2], (2, 1), "the callback must run after the producer is dropped");
 }
 
 #[test]
 fn callbacks_run_in_record_order_not_registration_order() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let producer = broker.producer(patient().batch_size(100)).unwrap();
-    let told = Told::default();
-    let (mut records, held) = (Vec::new(), broker.producer(patient()).unwrap());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = broker.producer(long_linger().batch_size(100)).unwrap();
+    let calls = CallbackLog::default();
+    let (mut records, held) = (Vec::new(), broker.producer(long_linger()).unwrap());
     for _ in 0..3 {
         records.push(held.send(ProducerRecord::new("t", "v")).unwrap());
     }
     for (number, ack) in records.into_iter().enumerate().rev() {
-        ack.on_complete(told.of(number));
+        ack.on_complete(calls.callback(number));
     }
     held.flush().unwrap();
-    assert_eq!(told.all(), [(0, 0), (1, 1), (2, 2)]);
+    assert_eq!(calls.all(), [(0, 0), (1, 1), (2, 2)]);
     producer.close().unwrap();
 }
 
 #[test]
 fn failure_callbacks_run_once_and_in_order() {
-    let simulated = Simulated::with_topic(1, fast());
-    let producer = simulated.broker.producer(patient().retries(0)).unwrap();
-    let told = Told::default();
-    let send = |number| producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number));
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = simulated.broker.producer(long_linger().retries(0)).unwrap();
+    let calls = CallbackLog::default();
+    let send = |number| producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(calls.callback(number));
     (0..2).for_each(send);
     simulated.disk.fail(Fault::of(OperationKind::Write).errno(28).written(0));
     producer.flush().unwrap();
     (2..4).for_each(send);
     producer.flush().unwrap();
-    assert_eq!(told.all(), [(0, -1), (1, -1), (2, 0), (3, 1)]);
+    assert_eq!(calls.all(), [(0, -1), (1, -1), (2, 0), (3, 1)]);
 }
 
 #[test]
 fn callbacks_can_chain_thousands_of_sends() {
-    fn chain(producer: Arc<Producer>, told: Told, left: usize) {
+    fn chain(producer: Arc<Producer>, calls: CallbackLog, left: usize) {
         let ack = producer.send(ProducerRecord::new("t", "v").partition(left as i32 % 2)).unwrap();
         let weak = Arc::downgrade(&producer);
         ack.on_complete(move |outcome| {
-            told.note(left, &outcome);
+            calls.record(left, &outcome);
             if let Some(producer) = weak.upgrade().filter(|_| left > 0) {
-                chain(producer, told, left - 1);
+                chain(producer, calls, left - 1);
             }
         });
     }
@@ -184,29 +186,29 @@ fn callbacks_can_chain_thousands_of_sends() {
         ProducerConfig::new().batch_size(0),
     ] {
         let levels = if config.to_properties().contains(&("linger.ms", "1".to_owned())) { 20 } else { LEVELS };
-        let store = Store::new();
-        let broker = store.open_with_topic(2, fast());
-        let (producer, told) = (Arc::new(broker.producer(config).unwrap()), Told::default());
-        chain(Arc::clone(&producer), told.clone(), levels);
-        eventually("the last callback of the chain", || told.len() == levels + 1);
-        assert!(told.all().iter().map(|(left, _)| *left).eq((0..=levels).rev()));
-        assert_memory_is_back(&producer);
+        let store = TestDir::new();
+        let broker = store.open_with_topic(2, no_fsync());
+        let (producer, calls) = (Arc::new(broker.producer(config).unwrap()), CallbackLog::default());
+        chain(Arc::clone(&producer), calls.clone(), levels);
+        eventually("the last callback of the chain", || calls.len() == levels + 1);
+        assert!(calls.all().iter().map(|(left, _)| *left).eq((0..=levels).rev()));
+        assert_memory_released(&producer);
     }
 }
 
 #[test]
 fn flush_and_wait_inside_callback_return_illegal_state() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let producer = Arc::new(broker.producer(patient()).unwrap());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = Arc::new(broker.producer(long_linger()).unwrap());
     let (errors, inner) = (Arc::new(Mutex::new(Vec::new())), Arc::downgrade(&producer));
-    let noted = Arc::clone(&errors);
+    let captured = Arc::clone(&errors);
     producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(move |_| {
         let producer = inner.upgrade().unwrap();
         let send = || producer.send(ProducerRecord::new("t", "inner")).unwrap();
         let all = producer.send_all([ProducerRecord::new("t", "inner")]).unwrap();
-        let refused = [producer.flush().unwrap_err(), send().wait().unwrap_err(), all.wait().unwrap_err()];
-        noted.lock().unwrap().extend(refused);
+        let rejected = [producer.flush().unwrap_err(), send().wait().unwrap_err(), all.wait().unwrap_err()];
+        captured.lock().unwrap().extend(rejected);
     });
     producer.flush().unwrap();
     let errors = std::mem::take(&mut *errors.lock().unwrap());
@@ -220,17 +222,17 @@ fn flush_and_wait_inside_callback_return_illegal_state() {
 
 #[test]
 fn callback_can_wait_on_completed_ack() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let producer = broker.producer(patient()).unwrap();
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = broker.producer(long_linger()).unwrap();
     let known = producer.send(ProducerRecord::new("t", "known")).unwrap();
     producer.flush().unwrap();
-    let refused = producer.send(ProducerRecord::new("none", "v")).unwrap();
+    let rejected = producer.send(ProducerRecord::new("none", "v")).unwrap();
     let seen = Arc::new(Mutex::new(None));
-    let noted = Arc::clone(&seen);
+    let captured = Arc::clone(&seen);
     producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(move |_| {
         let limited = known.wait_timeout(HOUR).unwrap().offset;
-        *noted.lock().unwrap() = Some((limited, known.wait().unwrap().offset, refused.wait().is_err()));
+        *captured.lock().unwrap() = Some((limited, known.wait().unwrap().offset, rejected.wait().is_err()));
     });
     producer.flush().unwrap();
     assert_eq!(*seen.lock().unwrap(), Some((0, 0, true)));
@@ -238,72 +240,72 @@ fn callback_can_wait_on_completed_ack() {
 
 #[test]
 fn callback_can_close_its_producer() {
-    let simulated = Simulated::with_topic(2, fast());
-    let producer = Arc::new(simulated.broker.producer(patient()).unwrap());
-    let (told, inner) = (Told::default(), Arc::downgrade(&producer));
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
+    let producer = Arc::new(simulated.broker.producer(long_linger()).unwrap());
+    let (calls, inner) = (CallbackLog::default(), Arc::downgrade(&producer));
     let other = producer.send(ProducerRecord::new("t", "not written yet").partition(1)).unwrap();
     let first = producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap();
-    let after = told.clone();
+    let after = calls.clone();
     first.on_complete(move |outcome| {
         let producer = inner.upgrade().unwrap();
         producer.close().unwrap();
         producer.close().unwrap();
         assert_eq!(producer.send(ProducerRecord::new("t", "v")).unwrap_err().kind(), &ErrorKind::Closed);
-        after.note(0, &outcome);
+        after.record(0, &outcome);
     });
-    other.on_complete(told.of(1));
-    producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap().on_complete(told.of(2));
+    other.on_complete(calls.callback(1));
+    producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap().on_complete(calls.callback(2));
     let last = producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap();
     assert_eq!(last.wait().unwrap().offset, 2);
-    let mut all = told.all();
+    let mut all = calls.all();
     all.sort_unstable();
     assert_eq!(all, [(0, 0), (1, -1), (2, 1)]);
-    assert_memory_is_back(&producer);
+    assert_memory_released(&producer);
 }
 
 #[test]
 fn panicking_callback_does_not_affect_other_callbacks() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let producer = broker.producer(patient()).unwrap();
-    let told = Told::default();
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = broker.producer(long_linger()).unwrap();
+    let calls = CallbackLog::default();
     let send = || producer.send(ProducerRecord::new("t", "v")).unwrap();
-    send().on_complete(told.of(0));
+    send().on_complete(calls.callback(0));
     send().on_complete(|_| std::panic::resume_unwind(Box::new("on purpose")));
-    send().on_complete(told.of(2));
+    send().on_complete(calls.callback(2));
     producer.flush().unwrap();
-    assert_eq!(told.all(), [(0, 0), (2, 2)]);
+    assert_eq!(calls.all(), [(0, 0), (2, 2)]);
     producer
         .send(ProducerRecord::new("none", "v"))
         .unwrap()
         .on_complete(|_| std::panic::resume_unwind(Box::new("on purpose")));
     let ack = send();
-    ack.on_complete(told.of(3));
+    ack.on_complete(calls.callback(3));
     producer.flush().unwrap();
     producer.flush().unwrap();
-    assert_eq!(told.all()[2], (3, 3), "this thread must still be able to flush");
+    assert_eq!(calls.all()[2], (3, 3), "this thread must still be able to flush");
 }
 
 #[test]
 fn producer_drop_and_broker_close_run_pending_callbacks() {
     for mode in [Durability::Os, Durability::Fsync] {
         for ends_broker in [false, true] {
-            let store = Store::new();
+            let store = TestDir::new();
             let broker = store.open_with_topic(2, TopicConfig::new().durability(mode));
-            let producer = broker.producer(patient()).unwrap();
-            let told = Told::default();
+            let producer = broker.producer(long_linger()).unwrap();
+            let calls = CallbackLog::default();
             for number in 0..6 {
                 let record = ProducerRecord::new("t", "v").partition(number as i32 % 2);
-                producer.send(record).unwrap().on_complete(told.of(number));
+                producer.send(record).unwrap().on_complete(calls.callback(number));
             }
             if ends_broker {
                 broker.close().unwrap();
-                assert_eq!(told.len(), 6, "{mode:?}: close must run all callbacks before it returns");
+                assert_eq!(calls.len(), 6, "{mode:?}: close must run all callbacks before it returns");
             } else {
                 drop(producer);
-                eventually("all callbacks", || told.len() == 6);
+                eventually("all callbacks", || calls.len() == 6);
             }
-            let mut all = told.all();
+            let mut all = calls.all();
             all.sort_unstable();
             assert_eq!(all, [(0, 0), (1, 0), (2, 1), (3, 1), (4, 2), (5, 2)], "{mode:?}, broker: {ends_broker}");
         }
@@ -312,30 +314,30 @@ fn producer_drop_and_broker_close_run_pending_callbacks() {
 
 #[test]
 fn drop_on_full_disk_fails_each_callback_once() {
-    let simulated = Simulated::with_topic(1, fast());
-    let producer = simulated.broker.producer(patient()).unwrap();
-    let told = Told::default();
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = simulated.broker.producer(long_linger()).unwrap();
+    let calls = CallbackLog::default();
     simulated.disk.fail(Fault::of(OperationKind::Write).errno(28).written(0).for_ever());
     for number in 0..3 {
-        producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number));
+        producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(calls.callback(number));
     }
     drop(producer);
-    assert_eq!(told.all(), [(0, -1), (1, -1), (2, -1)]);
+    assert_eq!(calls.all(), [(0, -1), (1, -1), (2, -1)]);
     simulated.disk.heal();
-    simulated.pass(HOUR);
-    assert_eq!((told.len(), all_values(&simulated.broker).len()), (3, 0));
+    simulated.advance(HOUR);
+    assert_eq!((calls.len(), all_values(&simulated.broker).len()), (3, 0));
 }
 
 /// An interceptor that redirects records to `topic` and `partition`, and records their acknowledgements.
 #[derive(Debug)]
-struct Redirect {
-    told: Told,
+struct RedirectInterceptor {
+    calls: CallbackLog,
     headers: Arc<Mutex<Vec<String>>>,
     topic: &'static str,
     partition: Option<i32>,
 }
 
-impl ProducerInterceptor for Redirect {
+impl ProducerInterceptor for RedirectInterceptor {
     fn on_send(&self, mut record: OwnedRecord) -> OwnedRecord {
         record.topic = self.topic.to_owned();
         record.partition = self.partition;
@@ -344,66 +346,70 @@ impl ProducerInterceptor for Redirect {
     }
 
     fn on_acknowledgement(&self, outcome: &Result<RecordMetadata>, headers: &[(String, Option<Vec<u8>>)]) {
-        self.told.note(100, outcome);
+        self.calls.record(100, outcome);
         self.headers.lock().unwrap().extend(headers.iter().map(|(name, _)| name.clone()));
     }
 }
 
-fn redirecting(told: &Told, topic: &'static str, partition: Option<i32>) -> (ProducerConfig, Arc<Mutex<Vec<String>>>) {
+fn redirecting(
+    calls: &CallbackLog,
+    topic: &'static str,
+    partition: Option<i32>,
+) -> (ProducerConfig, Arc<Mutex<Vec<String>>>) {
     let headers = Arc::default();
-    let redirect = Redirect { told: told.clone(), headers: Arc::clone(&headers), topic, partition };
-    (patient().interceptor(redirect), headers)
+    let redirect = RedirectInterceptor { calls: calls.clone(), headers: Arc::clone(&headers), topic, partition };
+    (long_linger().interceptor(redirect), headers)
 }
 
 #[test]
 fn interceptor_sees_ack_and_sent_headers_before_callback() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast());
-    let told = Told::default();
-    let (config, headers) = redirecting(&told, "t", Some(2));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync());
+    let calls = CallbackLog::default();
+    let (config, headers) = redirecting(&calls, "t", Some(2));
     let producer = broker.producer(config).unwrap();
     let record = || ProducerRecord::new("elsewhere", "v").partition(0).header("own", Some("1"));
     let ack = producer.send(record()).unwrap();
-    ack.on_complete(told.of(0));
-    producer.try_send(record()).unwrap().on_complete(told.of(1));
-    crate::support::block_on(producer.send_async(record())).unwrap().on_complete(told.of(2));
+    ack.on_complete(calls.callback(0));
+    producer.try_send(record()).unwrap().on_complete(calls.callback(1));
+    crate::support::block_on(producer.send_async(record())).unwrap().on_complete(calls.callback(2));
     producer.flush().unwrap();
-    assert_eq!(told.all(), [(100, 0), (0, 0), (100, 1), (1, 1), (100, 2), (2, 2)]);
+    assert_eq!(calls.all(), [(100, 0), (0, 0), (100, 1), (1, 1), (100, 2), (2, 2)]);
     assert_eq!(*headers.lock().unwrap(), ["own", "by"].repeat(3));
     assert_eq!(broker.partition(&tp(2)).unwrap().log_end().unwrap(), 3, "the interceptor chooses topic and partition");
     // The interceptor also sees detached records.
     producer.send(record()).unwrap().detach();
     producer.close().unwrap();
-    assert_eq!(told.all().last(), Some(&(100, 3)));
+    assert_eq!(calls.all().last(), Some(&(100, 3)));
 }
 
 #[test]
 fn interceptor_sees_rejected_records() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let told = Told::default();
-    let (config, headers) = redirecting(&told, "none", None);
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let calls = CallbackLog::default();
+    let (config, headers) = redirecting(&calls, "none", None);
     let producer = broker.producer(config).unwrap();
     let ack = producer.send(ProducerRecord::new("t", "v").header("own", None::<&str>)).unwrap();
-    assert_eq!(told.all(), [(100, -1)]);
-    ack.on_complete(told.of(0));
-    assert_eq!(told.all(), [(100, -1), (0, -1)]);
+    assert_eq!(calls.all(), [(100, -1)]);
+    ack.on_complete(calls.callback(0));
+    assert_eq!(calls.all(), [(100, -1), (0, -1)]);
     assert_eq!(*headers.lock().unwrap(), ["own", "by"]);
 
-    let (config, _) = redirecting(&told, "t", Some(-5));
+    let (config, _) = redirecting(&calls, "t", Some(-5));
     let producer = broker.producer(config).unwrap();
     let error = producer.send(ProducerRecord::new("t", "v")).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
-    assert_eq!(told.all()[2..], [(100, -1)], "the interceptor must also see errors that send returns");
+    assert_eq!(calls.all()[2..], [(100, -1)], "the interceptor must also see errors that send returns");
     producer.close().unwrap();
     producer.send(ProducerRecord::new("t", "v")).unwrap_err();
-    assert_eq!(told.len(), 3, "a closed producer must not call interceptors");
+    assert_eq!(calls.len(), 3, "a closed producer must not call interceptors");
 }
 
 #[test]
 fn callbacks_of_one_partition_never_run_concurrently() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = producer(&broker);
     let (inside, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     thread::scope(|scope| {
@@ -427,39 +433,39 @@ fn callbacks_of_one_partition_never_run_concurrently() {
 
 #[test]
 fn failed_sync_fails_callbacks_of_all_covered_records() {
-    let simulated = Simulated::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
-    let producer = simulated.broker.producer(patient()).unwrap();
-    let told = Told::default();
+    let simulated = SimulatedBroker::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
+    let producer = simulated.broker.producer(long_linger()).unwrap();
+    let calls = CallbackLog::default();
     producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
     for number in 0..3 {
-        producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number));
+        producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(calls.callback(number));
     }
-    simulated.pass(HOUR);
-    assert_eq!(told.len(), 0);
+    simulated.advance(HOUR);
+    assert_eq!(calls.len(), 0);
     simulated.disk.fail(Fault::of(OperationKind::Sync));
-    simulated.show();
-    simulated.pass(HOUR);
-    assert_eq!(told.all(), [(0, -1), (1, -1), (2, -1)]);
-    producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(3));
+    simulated.sync_all();
+    simulated.advance(HOUR);
+    assert_eq!(calls.all(), [(0, -1), (1, -1), (2, -1)]);
+    producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(calls.callback(3));
     assert!(producer.flush().is_err());
-    simulated.pass(HOUR);
-    assert_eq!(told.all()[3..], [(3, -1)]);
-    assert_memory_is_back(&producer);
+    simulated.advance(HOUR);
+    assert_eq!(calls.all()[3..], [(3, -1)]);
+    assert_memory_released(&producer);
 }
 
 #[test]
 fn topic_deletion_runs_pending_callbacks() {
-    let simulated = Simulated::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
-    let producer = simulated.broker.producer(patient()).unwrap();
-    let told = Told::default();
-    let send = |number| producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number));
+    let simulated = SimulatedBroker::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
+    let producer = simulated.broker.producer(long_linger()).unwrap();
+    let calls = CallbackLog::default();
+    let send = |number| producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(calls.callback(number));
     send(0);
-    simulated.pass(HOUR);
+    simulated.advance(HOUR);
     send(1);
-    assert_eq!(told.len(), 0, "the first record is not synced yet, and the second is still lingering");
+    assert_eq!(calls.len(), 0, "the first record is not synced yet, and the second is still lingering");
     simulated.broker.delete_topic("t").unwrap();
-    simulated.pass(HOUR);
-    let all = told.all();
+    simulated.advance(HOUR);
+    let all = calls.all();
     assert_eq!((all.len(), all.last()), (2, Some(&(1, -1))), "{all:?}");
-    assert_memory_is_back(&producer);
+    assert_memory_released(&producer);
 }

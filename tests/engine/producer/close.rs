@@ -6,19 +6,21 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Fault, OperationKind};
 use thalweg::{Acks, Durability, ErrorKind, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
-use crate::support::{FOR_EVER, HOUR, Simulated, Store, all_values, eventually, fast, stall, value_of};
+use crate::support::{
+    FOREVER, HOUR, SimulatedBroker, TestDir, all_values, eventually, no_fsync, stall_writer, value_for_batch_size,
+};
 
 /// More single-record batches than one `send` call writes on behalf of other threads.
 const MANY: usize = 100;
 
-fn each_alone() -> ProducerConfig {
+fn unbatched() -> ProducerConfig {
     ProducerConfig::new().batch_size(0).linger(Duration::ZERO)
 }
 
 /// Queues `MANY` batches while another thread is blocked in a write, and then unblocks that thread.
-fn send_behind_a_stall(simulated: &Simulated, producer: &Producer) {
+fn queue_during_blocked_write(simulated: &SimulatedBroker, producer: &Producer) {
     thread::scope(|scope| {
-        let (held, writer) = stall(scope, &simulated.disk, producer, value_of(100));
+        let (held, writer) = stall_writer(scope, &simulated.disk, producer, value_for_batch_size(100));
         for _ in 0..MANY {
             producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap().detach();
         }
@@ -29,9 +31,9 @@ fn send_behind_a_stall(simulated: &Simulated, producer: &Producer) {
 
 #[test]
 fn producer_drop_writes_all_queued_batches() {
-    let simulated = Simulated::with_topic(1, fast());
-    let producer = simulated.broker.producer(each_alone()).unwrap();
-    send_behind_a_stall(&simulated, &producer);
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = simulated.broker.producer(unbatched()).unwrap();
+    queue_during_blocked_write(&simulated, &producer);
     assert!(all_values(&simulated.broker).len() < 1 + MANY, "the sending thread should leave some batches queued");
     drop(producer);
     assert_eq!(all_values(&simulated.broker).len(), 1 + MANY);
@@ -39,10 +41,10 @@ fn producer_drop_writes_all_queued_batches() {
 
 #[test]
 fn broker_close_writes_all_queued_batches() {
-    let simulated = Simulated::with_topic(1, fast());
-    let producer = simulated.broker.producer(each_alone()).unwrap();
-    send_behind_a_stall(&simulated, &producer);
-    let Simulated { broker, store, .. } = simulated;
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = simulated.broker.producer(unbatched()).unwrap();
+    queue_during_blocked_write(&simulated, &producer);
+    let SimulatedBroker { broker, store, .. } = simulated;
     broker.close().unwrap();
     assert_eq!(all_values(&store.open()).len(), 1 + MANY);
 }
@@ -50,9 +52,9 @@ fn broker_close_writes_all_queued_batches() {
 /// There are no background threads, so `flush` itself must write the whole queue.
 #[test]
 fn flush_writes_all_queued_batches() {
-    let simulated = Simulated::with_topic(1, fast());
-    let producer = simulated.broker.producer(each_alone()).unwrap();
-    send_behind_a_stall(&simulated, &producer);
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = simulated.broker.producer(unbatched()).unwrap();
+    queue_during_blocked_write(&simulated, &producer);
     thread::scope(|scope| {
         let flush = scope.spawn(|| producer.flush());
         let flushed = (0..1_000_000).any(|_| {
@@ -70,7 +72,7 @@ fn flush_writes_all_queued_batches() {
 
 #[test]
 fn deleted_topic_fails_neither_flush_nor_close() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     for durability in [Durability::Os, Durability::Fsync] {
         for name in ["gone", "stays"] {
@@ -92,11 +94,11 @@ fn deleted_topic_fails_neither_flush_nor_close() {
 /// The batch waits for a retry, which the timer of a closed broker would never run.
 #[test]
 fn broker_close_unblocks_producer_close_waiting_for_retry() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = simulated.broker.producer(ProducerConfig::new().linger(HOUR).retry_backoff(HOUR)).unwrap();
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
     simulated.disk.fail(Fault::of(OperationKind::Write).errno(28).written(0).for_ever());
-    let Simulated { broker, disk, store: _store } = simulated;
+    let SimulatedBroker { broker, disk, store: _store } = simulated;
     thread::scope(|scope| {
         let close = scope.spawn(|| producer.close());
         eventually("the first attempt", || producer.stats().record_retry_total == 1);
@@ -111,11 +113,11 @@ fn broker_close_unblocks_producer_close_waiting_for_retry() {
 /// No memory is released while the disk is blocked.
 #[test]
 fn close_fails_sender_waiting_for_memory() {
-    let simulated = Simulated::with_topic(2, fast());
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
     let config = ProducerConfig::new().batch_size(1000).buffer_memory(1000).linger(Duration::ZERO);
-    let producer = simulated.broker.producer(config.max_block(FOR_EVER)).unwrap();
+    let producer = simulated.broker.producer(config.max_block(FOREVER)).unwrap();
     thread::scope(|scope| {
-        let (held, writer) = stall(scope, &simulated.disk, &producer, value_of(900));
+        let (held, writer) = stall_writer(scope, &simulated.disk, &producer, value_for_batch_size(900));
         let waits = scope.spawn(|| producer.send(ProducerRecord::new("t", "v").partition(1)));
         eventually("a sender that waits for memory", || {
             producer.stats().buffer_available_bytes == 0 && !waits.is_finished()
@@ -130,14 +132,14 @@ fn close_fails_sender_waiting_for_memory() {
 
 #[test]
 fn expired_batches_are_counted_as_errors_once() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let config =
-        each_alone().acks(Acks::Leader).request_timeout(Duration::ZERO).delivery_timeout(Duration::from_secs(10));
+        unbatched().acks(Acks::Leader).request_timeout(Duration::ZERO).delivery_timeout(Duration::from_secs(10));
     let producer = simulated.broker.producer(config).unwrap();
     thread::scope(|scope| {
-        let (held, writer) = stall(scope, &simulated.disk, &producer, value_of(100));
+        let (held, writer) = stall_writer(scope, &simulated.disk, &producer, value_for_batch_size(100));
         let ack = producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap();
-        simulated.pass(HOUR);
+        simulated.advance(HOUR);
         assert!(matches!(ack.wait().unwrap_err().kind(), ErrorKind::Timeout { .. }));
         drop(held);
         drop(writer.join().unwrap());

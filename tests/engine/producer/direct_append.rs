@@ -7,7 +7,7 @@ use thalweg::{
     RecordMetadata, TimestampType, TopicCompression, TopicConfig, TopicPartition,
 };
 
-use crate::support::{Store, block_on, eventually, fast, tp};
+use crate::support::{TestDir, block_on, eventually, no_fsync, tp};
 
 /// Returns the number of records in each batch of partition `number`.
 fn batches(broker: &Broker, number: i32) -> Vec<usize> {
@@ -27,7 +27,7 @@ fn values(broker: &Broker, number: i32) -> Vec<String> {
 
 #[test]
 fn synchronous_sender_appends_directly_and_pipelined_sender_batches() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
     let send = |value: usize| producer.send(ProducerRecord::new("t", &value.to_string())).unwrap();
@@ -50,10 +50,10 @@ fn synchronous_sender_appends_directly_and_pipelined_sender_batches() {
 
 #[test]
 fn callbacks_of_direct_appends_run_in_order() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new()).unwrap();
-    let (sender, told) = std::sync::mpsc::channel();
+    let (sender, acked) = std::sync::mpsc::channel();
     for _ in 0..20 {
         producer.send(ProducerRecord::new("t", "awaited")).unwrap().wait().unwrap();
         let sender = sender.clone();
@@ -61,25 +61,25 @@ fn callbacks_of_direct_appends_run_in_order() {
         ack.on_complete(move |sent| sender.send(sent.unwrap().offset).unwrap());
     }
     producer.flush().unwrap();
-    assert!(told.try_iter().eq((0..20).map(|round| 2 * round + 1)));
+    assert!(acked.try_iter().eq((0..20).map(|round| 2 * round + 1)));
 }
 
 #[test]
 fn callbacks_of_direct_appends_run_in_send_order_not_registration_order() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new()).unwrap();
-    let (sender, told) = std::sync::mpsc::channel();
-    let alone = |value| {
+    let (sender, acked) = std::sync::mpsc::channel();
+    let send_direct = |value| {
         producer.send(ProducerRecord::new("t", "awaited")).unwrap().wait().unwrap();
         producer.send(ProducerRecord::new("t", value)).unwrap()
     };
     for _ in 0..30 {
-        alone("first").wait().unwrap();
+        send_direct("first").wait().unwrap();
     }
     for _ in 0..10 {
-        let [x, y] = ["x", "y"].map(alone);
-        let tell = |ack: thalweg::Ack, name| {
+        let [x, y] = ["x", "y"].map(send_direct);
+        let add_callback = |ack: thalweg::Ack, name| {
             let sender = sender.clone();
             ack.on_complete(move |_| sender.send(name).unwrap());
         };
@@ -91,15 +91,15 @@ fn callbacks_of_direct_appends_run_in_send_order_not_registration_order() {
             x.on_complete(move |_| later_x.send("x").unwrap());
         });
         producer.flush().unwrap();
-        tell(alone("z"), "z");
+        add_callback(send_direct("z"), "z");
         producer.flush().unwrap();
-        assert_eq!(told.try_iter().collect::<Vec<_>>(), ["x", "y", "z"]);
+        assert_eq!(acked.try_iter().collect::<Vec<_>>(), ["x", "y", "z"]);
     }
 }
 
 #[test]
 fn fsync_record_does_not_wait_for_flush_interval() {
-    let store = Store::new();
+    let store = TestDir::new();
     let config = TopicConfig::new().durability(Durability::Interval).flush_interval(Duration::from_secs(3600));
     let broker = store.open_with_topic(1, config);
     let producer = broker.producer(ProducerConfig::new().linger(Duration::ZERO)).unwrap();
@@ -112,13 +112,13 @@ fn fsync_record_does_not_wait_for_flush_interval() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the producer waits on the system clock")]
 fn send_all_waits_for_missing_topic_only_once() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_secs(1))).unwrap();
-    let began = std::time::Instant::now();
+    let start = std::time::Instant::now();
     let names = ["typo", "t"].into_iter().cycle().take(60);
     let sent = producer.send_all(names.map(|name| ProducerRecord::new(name, "v"))).unwrap().wait_each();
-    assert!(began.elapsed() < Duration::from_secs(15), "30 separate waits would take 30 seconds");
+    assert!(start.elapsed() < Duration::from_secs(15), "30 separate waits would take 30 seconds");
     assert!(sent.iter().step_by(2).all(|sent| matches!(sent.as_ref().unwrap_err().kind(), ErrorKind::Timeout { .. })));
     assert!(sent.iter().skip(1).step_by(2).map(|sent| sent.as_ref().unwrap().offset).eq(0..30));
 }
@@ -136,10 +136,12 @@ fn send_all_metadata_matches_stored_records() {
         if number % 17 < 8 { record.partition((number / 40 % 3) as i32) } else { record }
     };
     for linger in [0, 3600] {
-        let store = Store::new();
-        let broker = store.open_with_topic(3, fast());
-        broker.create_topic("small", 3, fast().max_message_bytes(700)).unwrap();
-        broker.create_topic("packed", 3, fast().compression_type(TopicCompression::Codec(Compression::Lz4))).unwrap();
+        let store = TestDir::new();
+        let broker = store.open_with_topic(3, no_fsync());
+        broker.create_topic("small", 3, no_fsync().max_message_bytes(700)).unwrap();
+        broker
+            .create_topic("packed", 3, no_fsync().compression_type(TopicCompression::Codec(Compression::Lz4)))
+            .unwrap();
         let config = ProducerConfig::new().linger(Duration::from_secs(linger)).batch_size(2000);
         let producer = broker.producer(config).unwrap();
         for chunk in [1, 2, 100, 400] {
@@ -150,7 +152,7 @@ fn send_all_metadata_matches_stored_records() {
             for (number, outcome) in outcomes.iter().enumerate() {
                 let expected = record(number);
                 match outcome {
-                    Ok(sent) => assert_is_there(&broker, &expected, sent),
+                    Ok(sent) => assert_stored(&broker, &expected, sent),
                     Err(error) => {
                         assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { limit: 700, .. }), "{error}");
                         assert!(expected.get_topic() == "small" && expected.get_value().unwrap().len() == 3000);
@@ -166,7 +168,7 @@ fn send_all_metadata_matches_stored_records() {
     }
 }
 
-fn assert_is_there(broker: &Broker, expected: &ProducerRecord<'_>, sent: &RecordMetadata) {
+fn assert_stored(broker: &Broker, expected: &ProducerRecord<'_>, sent: &RecordMetadata) {
     assert_eq!(sent.partition.topic(), expected.get_topic());
     assert_eq!(sent.key_size, expected.get_key().map(<[u8]>::len));
     assert_eq!(sent.value_size, expected.get_value().map(<[u8]>::len));
@@ -180,7 +182,7 @@ fn assert_is_there(broker: &Broker, expected: &ProducerRecord<'_>, sent: &Record
 
 #[test]
 fn partition_writer_appends_to_every_kind_of_topic() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let os = || TopicConfig::new().durability(Durability::Os);
     let topics = [
@@ -192,8 +194,8 @@ fn partition_writer_appends_to_every_kind_of_topic() {
     ];
     for (name, config) in topics {
         broker.create_topic(name, 2, config).unwrap();
-        let place = TopicPartition::new(name, 1);
-        let mut writer = broker.partition_writer(&place).unwrap();
+        let name_of_partition = TopicPartition::new(name, 1);
+        let mut writer = broker.partition_writer(&name_of_partition).unwrap();
         let others = broker.producer(ProducerConfig::new()).unwrap();
         for number in 0..60_i64 {
             let value = number.to_string();
@@ -205,7 +207,7 @@ fn partition_writer_appends_to_every_kind_of_topic() {
             };
             assert_eq!(offset, number, "{name}");
         }
-        let partition = broker.partition(&place).unwrap();
+        let partition = broker.partition(&name_of_partition).unwrap();
         assert_eq!(partition.high_watermark().unwrap(), 60);
         let records = partition.fetch(0, &Default::default()).unwrap().decode(true).unwrap();
         for (number, record) in records.iter().enumerate() {
@@ -217,7 +219,7 @@ fn partition_writer_appends_to_every_kind_of_topic() {
 
 #[test]
 fn partition_writer_rejects_invalid_records() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(2, TopicConfig::new().durability(Durability::Os).max_message_bytes(1000));
     assert!(matches!(
         broker.partition_writer(&tp(2)).unwrap_err().kind(),
@@ -254,11 +256,11 @@ fn partition_writer_rejects_invalid_records() {
 
 #[test]
 fn partition_writer_evicts_oldest_records_at_store_limit() {
-    let store = Store::new();
+    let store = TestDir::new();
     let config =
         BrokerConfig::new().store_max_bytes(Some(60_000)).store_full_policy(thalweg::StoreFullPolicy::DropOldest);
     let broker = store.open_with(config);
-    broker.create_topic("t", 1, fast().segment_bytes(1 << 20)).unwrap();
+    broker.create_topic("t", 1, no_fsync().segment_bytes(1 << 20)).unwrap();
     let mut writer = broker.partition_writer(&tp(0)).unwrap();
     let value = vec![7; 1000];
     for number in 0..200 {
@@ -272,25 +274,25 @@ fn partition_writer_evicts_oldest_records_at_store_limit() {
 #[test]
 fn partition_writer_failures_during_shutdown_leave_no_records() {
     for round in 0..20 {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
         let mut writer = broker.partition_writer(&tp(0)).unwrap();
-        let told = std::thread::scope(|scope| {
+        let acked = std::thread::scope(|scope| {
             let appending = scope.spawn(move || {
                 let mut append = || writer.append(ProducerRecord::new("t", "x"));
-                let told = std::iter::from_fn(|| append().ok()).last();
+                let acked = std::iter::from_fn(|| append().ok()).last();
                 assert!((0..3).all(|_| append().is_err()), "an append succeeded after a failed one");
-                told.map_or(0, |last| last + 1)
+                acked.map_or(0, |last| last + 1)
             });
             for retention in 1..20 {
                 broker
-                    .alter_topic("t", fast().retention_bytes(Some(retention << 30)).durability(Durability::Os))
+                    .alter_topic("t", no_fsync().retention_bytes(Some(retention << 30)).durability(Durability::Os))
                     .unwrap();
             }
             broker.shutdown().unwrap();
             appending.join().unwrap()
         });
         drop(broker);
-        assert_eq!(store.open().partition(&tp(0)).unwrap().log_end().unwrap(), told, "round {round}");
+        assert_eq!(store.open().partition(&tp(0)).unwrap().log_end().unwrap(), acked, "round {round}");
     }
 }

@@ -11,9 +11,9 @@ use crate::support::*;
 
 /// Writes two batches, one with a single record, that each decompress to more than 64 MiB. Returns the directory and
 /// the lengths of the values.
-fn large(codec: Compression) -> (Store, Vec<usize>) {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+fn write_large_batches(codec: Compression) -> (TestDir, Vec<usize>) {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let config = ProducerConfig::new().compression_type(codec).max_request_size(200 << 20).buffer_memory(400 << 20);
     let producer = broker.producer(config.batch_size(80 << 20).linger(Duration::from_secs(3600))).unwrap();
     let lens: Vec<_> = std::iter::once(66 << 20).chain((0..9).map(|number| (8 << 20) + number)).collect();
@@ -26,7 +26,7 @@ fn large(codec: Compression) -> (Store, Vec<usize>) {
         }
     }
     producer.close().unwrap();
-    broker.alter_topic("t", fast().max_message_bytes(1000)).unwrap();
+    broker.alter_topic("t", no_fsync().max_message_bytes(1000)).unwrap();
     broker.close().unwrap();
     (store, lens)
 }
@@ -37,7 +37,7 @@ fn batches_over_64_mib_decompressed_are_readable_by_every_api() {
     if !codec.is_supported() {
         return;
     }
-    let (store, lens) = large(codec);
+    let (store, lens) = write_large_batches(codec);
     assert!(verify(store.dir.path()).unwrap().findings.is_empty(), "{}", verify(store.dir.path()).unwrap());
     let broker = store.open_after_kill();
     let mut consumer = broker.consumer(ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest)).unwrap();
@@ -81,8 +81,8 @@ fn batches_over_64_mib_decompressed_are_readable_by_every_api() {
 
 #[test]
 fn lowered_topic_limits_keep_existing_records_readable() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..20_u8).map(|value| vec![value; 3000]));
     let lower = TopicConfig::new().internal_segment_bytes(500).max_message_bytes(100);
     let lower = lower.message_timestamp_before_max(Duration::ZERO).message_timestamp_after_max(Duration::ZERO);

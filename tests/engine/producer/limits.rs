@@ -10,8 +10,8 @@ use thalweg::{
 };
 
 use crate::support::{
-    FOR_EVER, HOUR, Simulated, Store, Wakes, all_values, assert_memory_is_back, block_on, fast, is_unknown, ready, tp,
-    value_of,
+    FOREVER, HOUR, SimulatedBroker, TestDir, WakeCounter, all_values, assert_memory_released, block_on,
+    is_unknown_topic, no_fsync, ready, tp, value_for_batch_size,
 };
 
 fn config() -> ProducerConfig {
@@ -20,7 +20,7 @@ fn config() -> ProducerConfig {
 
 /// Returns the error of a record whose acknowledgement fails immediately. Asserts that all send methods agree.
 #[track_caller]
-fn refused(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
+fn ack_error(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
     let ways: [Ack; 3] = [
         producer.send(record.clone()).unwrap(),
         producer.try_send(record.clone()).unwrap(),
@@ -34,7 +34,7 @@ fn refused(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
 
 /// Returns the error of a record for which the send call itself fails. Asserts that all send methods agree.
 #[track_caller]
-fn not_taken(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
+fn send_error(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
     let second = producer.try_send(record.clone()).unwrap_err().error;
     let third = block_on(producer.send_async(record.clone())).unwrap_err();
     let first = producer.send(record.clone()).unwrap_err();
@@ -45,16 +45,17 @@ fn not_taken(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
 #[test]
 fn invalid_record_fails_immediately_without_affecting_others() {
     const DAY: i64 = 86_400_000;
-    let simulated = Simulated::new(Default::default());
+    let simulated = SimulatedBroker::new(Default::default());
     let broker = &simulated.broker;
     let now = simulated.disk.clock().timestamp();
-    let bounded = fast().message_timestamp_before_max(HOUR).message_timestamp_after_max(HOUR).max_message_bytes(2000);
+    let bounded =
+        no_fsync().message_timestamp_before_max(HOUR).message_timestamp_after_max(HOUR).max_message_bytes(2000);
     broker.create_topic("t", 1, bounded).unwrap();
-    broker.create_topic("compacted", 1, fast().cleanup_policy(CleanupPolicy::Compact)).unwrap();
+    broker.create_topic("compacted", 1, no_fsync().cleanup_policy(CleanupPolicy::Compact)).unwrap();
     let producer = broker.producer(config()).unwrap();
     let good = |value| producer.send(ProducerRecord::new("t", value)).unwrap();
     let mut sent = vec![good("first")];
-    let (long, large) = ("n".repeat(250), value_of(2001));
+    let (long, large) = ("n".repeat(250), value_for_batch_size(2001));
     type Expected = fn(&ErrorKind) -> bool;
     let rows: [(ProducerRecord<'_>, Expected); 12] = [
         (ProducerRecord::new("t", &large), |kind| {
@@ -74,14 +75,14 @@ fn invalid_record_fails_immediately_without_affecting_others() {
     ];
     for (record, is_expected) in &rows {
         let before = producer.stats().record_error_total;
-        let error = refused(&producer, record);
+        let error = ack_error(&producer, record);
         assert!(is_expected(error.kind()), "{record:?}: {error}");
         assert!(!error.is_retriable(), "{error}");
         assert_eq!(producer.stats().record_error_total, before + 3);
         sent.push(good("between"));
     }
     for record in [ProducerRecord::new("t", "v").partition(-1), ProducerRecord::new("t", "v").timestamp(-1)] {
-        let error = not_taken(&producer, &record);
+        let error = send_error(&producer, &record);
         assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
         sent.push(good("between"));
     }
@@ -98,15 +99,15 @@ fn invalid_record_fails_immediately_without_affecting_others() {
         "the records should be written in three batches"
     );
     producer.close().unwrap();
-    assert_eq!(not_taken(&producer, &ProducerRecord::new("t", "v")).kind(), &ErrorKind::Closed);
+    assert_eq!(send_error(&producer, &ProducerRecord::new("t", "v")).kind(), &ErrorKind::Closed);
     assert_eq!(producer.partitions_for("t").unwrap_err().kind(), &ErrorKind::Closed);
-    assert_memory_is_back(&producer);
+    assert_memory_released(&producer);
 }
 
 #[test]
 fn log_append_time_topic_accepts_any_timestamp() {
-    let store = Store::new();
-    let stamped = fast().message_timestamp_before_max(HOUR).message_timestamp_type(TimestampType::LogAppendTime);
+    let store = TestDir::new();
+    let stamped = no_fsync().message_timestamp_before_max(HOUR).message_timestamp_type(TimestampType::LogAppendTime);
     let broker = store.open_with_topic(1, stamped);
     let producer = broker.producer(config()).unwrap();
     for timestamp in [0, i64::MAX] {
@@ -116,8 +117,8 @@ fn log_append_time_topic_accepts_any_timestamp() {
 
 #[test]
 fn smallest_size_limit_applies_to_single_record() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().max_message_bytes(3000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().max_message_bytes(3000));
     let limits: [(ProducerConfig, usize); 4] = [
         (config().max_request_size(1000), 1000),
         (config().buffer_memory(1500), 1500),
@@ -126,17 +127,17 @@ fn smallest_size_limit_applies_to_single_record() {
     ];
     for (config, limit) in limits {
         let producer = broker.producer(config).unwrap();
-        let error = refused(&producer, &ProducerRecord::new("t", &value_of(limit + 1)));
+        let error = ack_error(&producer, &ProducerRecord::new("t", &value_for_batch_size(limit + 1)));
         assert_eq!(error.kind(), &ErrorKind::RecordTooLarge { size: limit + 1, limit });
-        producer.send(ProducerRecord::new("t", &value_of(limit))).unwrap().wait().unwrap();
-        assert_memory_is_back(&producer);
+        producer.send(ProducerRecord::new("t", &value_for_batch_size(limit))).unwrap().wait().unwrap();
+        assert_memory_released(&producer);
     }
 }
 
 #[test]
 fn headers_may_repeat_and_have_null_values() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = broker.producer(config()).unwrap();
     let record = ProducerRecord::new("t", "v").header("a", None::<&str>).header("a", Some("")).header("", Some("x"));
     let record = (0..1000).fold(record, |record, _| record.header("many", None::<&str>));
@@ -156,7 +157,7 @@ fn oversized_batch_is_split_and_only_oversized_records_fail() {
         if !compression.is_supported() {
             continue;
         }
-        let simulated = Simulated::with_topic(1, fast());
+        let simulated = SimulatedBroker::with_topic(1, no_fsync());
         let broker = &simulated.broker;
         let config = config().batch_size(100_000).compression_type(compression).enable_idempotence(idempotence);
         let producer = broker.producer(config).unwrap();
@@ -172,7 +173,7 @@ fn oversized_batch_is_split_and_only_oversized_records_fail() {
         let values = lens.map(&mut noise);
         let acks: Vec<_> =
             values.iter().map(|value| producer.send(ProducerRecord::new("t", value).timestamp(7)).unwrap()).collect();
-        broker.alter_topic("t", fast().max_message_bytes(1100)).unwrap();
+        broker.alter_topic("t", no_fsync().max_message_bytes(1100)).unwrap();
         producer.flush().unwrap();
         let mut offset = 0;
         for (ack, value) in acks.into_iter().zip(&values) {
@@ -192,14 +193,14 @@ fn oversized_batch_is_split_and_only_oversized_records_fail() {
         let stats = producer.stats();
         assert_eq!(stats.batch_split_total, 1);
         assert_eq!((stats.record_error_total, stats.record_send_total), (2, 7), "{compression}");
-        assert_memory_is_back(&producer);
+        assert_memory_released(&producer);
         // Sequence numbers continue, and new batches respect the lowered limit.
         for _ in 0..10 {
             producer.send(ProducerRecord::new("t", &values[8])).unwrap().detach();
         }
         producer.flush().unwrap();
         assert_eq!(producer.stats().record_error_total, 2);
-        assert_memory_is_back(&producer);
+        assert_memory_released(&producer);
     }
 }
 
@@ -209,8 +210,8 @@ fn batch_with_overestimated_compression_is_split() {
     if !Compression::Gzip.is_supported() {
         return;
     }
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().max_message_bytes(2000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().max_message_bytes(2000));
     let producer = broker.producer(config().batch_size(2000).compression_type(Compression::Gzip)).unwrap();
     for _ in 0..2000 {
         producer.send(ProducerRecord::new("t", &[0; 500])).unwrap().detach();
@@ -235,56 +236,56 @@ fn batch_with_overestimated_compression_is_split() {
     let stats = producer.stats();
     assert!(stats.batch_split_total >= 1);
     assert_eq!((stats.record_send_total, stats.record_error_total), (2100, 0));
-    assert_memory_is_back(&producer);
+    assert_memory_released(&producer);
 }
 
 #[track_caller]
-fn assert_never_came(error: &Error) {
-    assert!(matches!(error.kind(), ErrorKind::Timeout { .. }) && is_unknown(error), "{error}");
+fn assert_metadata_timeout(error: &Error) {
+    assert!(matches!(error.kind(), ErrorKind::Timeout { .. }) && is_unknown_topic(error), "{error}");
     assert!(error.is_retriable());
 }
 
 /// On the simulated clock, a blocking wait for `max.block.ms` expires immediately.
 #[test]
 fn send_to_missing_topic_or_partition_times_out_after_max_block() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = simulated.broker.producer(config().max_block(Duration::from_secs(5))).unwrap();
     for record in [ProducerRecord::new("none", "v"), ProducerRecord::new("t", "v").partition(1)] {
         let outcome = producer.send(record.clone()).unwrap().wait().unwrap_err();
-        assert_never_came(&outcome);
+        assert_metadata_timeout(&outcome);
         let error = producer.try_send(record.clone()).unwrap().wait().unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "try_send must not wait: {error}");
-        let (mut future, wakes) = (producer.send_async(record), Wakes::new());
+        let (mut future, wakes) = (producer.send_async(record), WakeCounter::new());
         assert!(wakes.poll(&mut future).is_pending());
         simulated.disk.clock().advance(Duration::from_secs(5));
-        assert_never_came(&ready(wakes.poll(&mut future)).unwrap().wait().unwrap_err());
+        assert_metadata_timeout(&ready(wakes.poll(&mut future)).unwrap().wait().unwrap_err());
     }
-    assert_never_came(&producer.partitions_for("none").unwrap_err());
+    assert_metadata_timeout(&producer.partitions_for("none").unwrap_err());
     assert_eq!(producer.partitions_for("t").unwrap(), [tp(0)]);
     let error = producer.partitions_for("a/b").unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
-    assert_memory_is_back(&producer);
+    assert_memory_released(&producer);
 }
 
 #[test]
 fn waiting_send_resumes_when_topic_or_partition_is_created() {
-    let simulated = Simulated::with_topic(1, fast());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let broker = &simulated.broker;
-    let producer = broker.producer(ProducerConfig::new().max_block(FOR_EVER)).unwrap();
+    let producer = broker.producer(ProducerConfig::new().max_block(FOREVER)).unwrap();
     type Create<'a> = Box<dyn Fn() + 'a>;
     let creations: [(&str, Create<'_>); 2] = [
-        ("new", Box::new(|| drop(broker.create_topic("new", 2, fast()).unwrap()))),
+        ("new", Box::new(|| drop(broker.create_topic("new", 2, no_fsync()).unwrap()))),
         ("t", Box::new(|| drop(broker.create_partitions("t", 2).unwrap()))),
     ];
     for (topic, create) in creations {
         let record = || ProducerRecord::new(topic, "v").partition(1);
-        let wakes = Wakes::new();
+        let wakes = WakeCounter::new();
         let mut future = producer.send_async(record());
         assert!(wakes.poll(&mut future).is_pending());
         thread::scope(|scope| {
             let sender = scope.spawn(|| producer.send(record()).unwrap().wait().unwrap().partition);
-            let looker = (topic == "new").then(|| scope.spawn(|| producer.partitions_for(topic).unwrap().len()));
-            broker.create_topic(&format!("not-{topic}"), 1, fast()).unwrap();
+            let lookup = (topic == "new").then(|| scope.spawn(|| producer.partitions_for(topic).unwrap().len()));
+            broker.create_topic(&format!("not-{topic}"), 1, no_fsync()).unwrap();
             assert!(wakes.poll(&mut future).is_pending(), "creating another topic must not complete the send");
             for _ in 0..1000 {
                 thread::yield_now();
@@ -294,7 +295,7 @@ fn waiting_send_resumes_when_topic_or_partition_is_created() {
             create();
             assert!(wakes.count() > before);
             assert_eq!(sender.join().unwrap().topic(), topic);
-            assert_eq!(looker.map_or(2, |looker| looker.join().unwrap()), 2);
+            assert_eq!(lookup.map_or(2, |lookup| lookup.join().unwrap()), 2);
         });
         assert_eq!(ready(wakes.poll(&mut future)).unwrap().wait().unwrap().partition.partition(), 1);
     }
@@ -303,9 +304,9 @@ fn waiting_send_resumes_when_topic_or_partition_is_created() {
 #[test]
 fn close_fails_send_waiting_for_topic() {
     for ends_broker in [false, true] {
-        let simulated = Simulated::new(Default::default());
-        let producer = Arc::new(simulated.broker.producer(ProducerConfig::new().max_block(FOR_EVER)).unwrap());
-        let wakes = Wakes::new();
+        let simulated = SimulatedBroker::new(Default::default());
+        let producer = Arc::new(simulated.broker.producer(ProducerConfig::new().max_block(FOREVER)).unwrap());
+        let wakes = WakeCounter::new();
         let mut future = producer.send_async(ProducerRecord::new("none", "v"));
         assert!(wakes.poll(&mut future).is_pending());
         let sender = {
@@ -328,18 +329,18 @@ fn close_fails_send_waiting_for_topic() {
 
 #[test]
 fn delivery_timeout_below_linger_plus_request_timeout_is_rejected() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let linger = ProducerConfig::new().linger(Duration::from_secs(200)).request_timeout(Duration::from_secs(30));
     assert!(broker.producer(linger.clone()).is_ok(), "the default delivery timeout should adapt");
-    for (config, is_fine) in [
+    for (config, is_valid) in [
         (linger.clone().delivery_timeout(Duration::from_secs(230)), true),
         (linger.clone().delivery_timeout(Duration::from_millis(229_999)), false),
         (linger.delivery_timeout(Duration::ZERO), false),
     ] {
-        let made = broker.producer(config);
-        assert_eq!(made.is_ok(), is_fine);
-        if let Err(error) = made {
+        let created = broker.producer(config);
+        assert_eq!(created.is_ok(), is_valid);
+        if let Err(error) = created {
             assert!(
                 matches!(error.kind(), ErrorKind::InvalidConfig { key, .. } if key == "delivery.timeout.ms"),
                 "{error}"
@@ -352,8 +353,8 @@ fn delivery_timeout_below_linger_plus_request_timeout_is_rejected() {
 /// As in Kafka, the producer's own limits apply before compression, and the topic's limit applies after it.
 #[test]
 fn record_that_compresses_below_topic_limit_is_accepted() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().max_message_bytes(2000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().max_message_bytes(2000));
     let codec = Compression::Lz4;
     if !codec.is_supported() {
         return;

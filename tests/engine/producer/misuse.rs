@@ -11,7 +11,7 @@ use thalweg::{
     Result, TopicConfig,
 };
 
-use crate::support::{Simulated, Store, Wakes, all_values, fast, ready};
+use crate::support::{SimulatedBroker, TestDir, WakeCounter, all_values, no_fsync, ready};
 
 /// The default `batch.size`, so that there is memory for exactly one batch.
 const MEMORY: u64 = 16_384;
@@ -19,17 +19,17 @@ const MEMORY: u64 = 16_384;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Calls `close` while a future and a thread wait for memory, and asserts that both fail with `Closed`.
-fn waiters_at(close: impl FnOnce(Broker, &Producer) -> Option<Broker>) {
-    let store = Store::new();
-    let broker = store.open_with_topic(4, fast());
+fn assert_close_fails_waiters(close: impl FnOnce(Broker, &Producer) -> Option<Broker>) {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(4, no_fsync());
     let config = ProducerConfig::new().buffer_memory(MEMORY).linger(HOUR).max_block(HOUR);
     let producer = Arc::new(broker.producer(config).unwrap());
     // The memory goes to a future that is never polled again.
     let ack = producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap();
-    let (mut sleeping, woken) = (producer.send_async(ProducerRecord::new("t", "v").partition(1)), Wakes::new());
+    let (mut sleeping, woken) = (producer.send_async(ProducerRecord::new("t", "v").partition(1)), WakeCounter::new());
     assert!(woken.poll(&mut sleeping).is_pending());
     ack.wait().unwrap();
-    let (mut waiting, wakes) = (producer.send_async(ProducerRecord::new("t", "v").partition(2)), Wakes::new());
+    let (mut waiting, wakes) = (producer.send_async(ProducerRecord::new("t", "v").partition(2)), WakeCounter::new());
     assert!(wakes.poll(&mut waiting).is_pending());
     let send = Arc::clone(&producer);
     let thread = thread::spawn(move || {
@@ -44,7 +44,7 @@ fn waiters_at(close: impl FnOnce(Broker, &Producer) -> Option<Broker>) {
 
 #[test]
 fn producer_close_fails_all_memory_waiters() {
-    waiters_at(|broker, producer| {
+    assert_close_fails_waiters(|broker, producer| {
         producer.close().unwrap();
         Some(broker)
     });
@@ -52,18 +52,18 @@ fn producer_close_fails_all_memory_waiters() {
 
 #[test]
 fn broker_close_fails_all_memory_waiters() {
-    waiters_at(|broker, _| {
+    assert_close_fails_waiters(|broker, _| {
         broker.close().unwrap();
         None
     });
 }
 
-type Seen = Arc<Mutex<Vec<&'static str>>>;
+type CallOrder = Arc<Mutex<Vec<&'static str>>>;
 
 #[derive(Debug)]
-struct Told(Seen);
+struct RecordingInterceptor(CallOrder);
 
-impl ProducerInterceptor for Told {
+impl ProducerInterceptor for RecordingInterceptor {
     fn on_send(&self, record: OwnedRecord) -> OwnedRecord {
         record
     }
@@ -75,9 +75,9 @@ impl ProducerInterceptor for Told {
 
 #[test]
 fn interceptor_runs_before_callback_for_each_pending_record() {
-    let (store, seen) = (Store::new(), Seen::default());
-    let broker = store.open_with_topic(1, fast());
-    let config = ProducerConfig::new().linger(HOUR).interceptor(Told(Arc::clone(&seen)));
+    let (store, seen) = (TestDir::new(), CallOrder::default());
+    let broker = store.open_with_topic(1, no_fsync());
+    let config = ProducerConfig::new().linger(HOUR).interceptor(RecordingInterceptor(Arc::clone(&seen)));
     let producer = broker.producer(config).unwrap();
     for _ in 0..4 {
         let seen = Arc::clone(&seen);
@@ -89,13 +89,13 @@ fn interceptor_runs_before_callback_for_each_pending_record() {
 }
 
 /// Sends a record whose callback sends the next, `left` times.
-fn send_on(producer: &Arc<Producer>, topic: &'static str, left: i32, partitions: i32, calls: &Arc<AtomicUsize>) {
+fn send_chain(producer: &Arc<Producer>, topic: &'static str, left: i32, partitions: i32, calls: &Arc<AtomicUsize>) {
     let (next, calls) = (Arc::clone(producer), Arc::clone(calls));
     let ack = producer.send(ProducerRecord::new(topic, "v").partition(left % partitions)).unwrap();
     ack.on_complete(move |_| {
         calls.fetch_add(1, Ordering::SeqCst);
         if left > 1 {
-            send_on(&next, topic, left - 1, partitions, &calls);
+            send_chain(&next, topic, left - 1, partitions, &calls);
         }
     });
 }
@@ -103,12 +103,12 @@ fn send_on(producer: &Arc<Producer>, topic: &'static str, left: i32, partitions:
 /// Sends `count` records on a thread with a small stack, each from the previous record's callback. Returns the number
 /// of callbacks that ran.
 fn calls(topic: &'static str, count: i32, partitions: i32) -> usize {
-    let store = Store::new();
-    let broker = store.open_with_topic(partitions, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(partitions, no_fsync());
     let config = ProducerConfig::new().max_block(Duration::ZERO).linger(Duration::ZERO);
     let (producer, calls) = (Arc::new(broker.producer(config).unwrap()), Arc::new(AtomicUsize::new(0)));
     let sending = Arc::clone(&calls);
-    let send = move || send_on(&producer, topic, count, partitions, &sending);
+    let send = move || send_chain(&producer, topic, count, partitions, &sending);
     thread::Builder::new().stack_size(1 << 18).spawn(send).unwrap().join().unwrap();
     broker.close().unwrap();
     calls.load(Ordering::SeqCst)
@@ -126,10 +126,10 @@ fn chained_callbacks_across_partitions_do_not_overflow_stack() {
 
 #[test]
 fn polling_completed_send_future_sends_nothing() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let producer = broker.producer(ProducerConfig::new()).unwrap();
-    let (mut future, wakes) = (producer.send_async(ProducerRecord::new("t", "v")), Wakes::new());
+    let (mut future, wakes) = (producer.send_async(ProducerRecord::new("t", "v")), WakeCounter::new());
     ready(wakes.poll(&mut future)).unwrap().wait().unwrap();
     let again = ready(wakes.poll(&mut future)).unwrap_err();
     assert!(matches!(again.kind(), ErrorKind::IllegalState { .. }), "{again}");
@@ -140,15 +140,15 @@ fn polling_completed_send_future_sends_nothing() {
 #[test]
 fn transient_full_disk_fails_no_record_of_split_batch() {
     for writes in 0..25 {
-        let simulated = Simulated::with_topic(1, fast());
+        let simulated = SimulatedBroker::with_topic(1, no_fsync());
         let config = ProducerConfig::new().linger(Duration::from_secs(5)).batch_size(1 << 20).enable_idempotence(false);
         let producer = simulated.broker.producer(config).unwrap();
         let send = |number: u8| producer.send(ProducerRecord::new("t", &[number; 1000])).unwrap();
         let acks: Vec<_> = (0..50).map(send).collect();
-        simulated.broker.alter_topic("t", fast().max_message_bytes(5000)).unwrap();
+        simulated.broker.alter_topic("t", no_fsync().max_message_bytes(5000)).unwrap();
         simulated.disk.fail(Fault::of(OperationKind::Write).errno(28).after(writes));
-        simulated.pass(Duration::from_secs(6));
-        simulated.pass(Duration::from_secs(6));
+        simulated.advance(Duration::from_secs(6));
+        simulated.advance(Duration::from_secs(6));
         let offsets = acks.iter().map(|ack| ack.try_wait().unwrap().unwrap().offset);
         assert!(offsets.eq(0..50), "after {writes} writes");
         assert!(all_values(&simulated.broker).into_iter().eq((0..50).map(|number| vec![number; 1000])));

@@ -8,33 +8,34 @@ use std::time::Duration;
 use thalweg::{Broker, ErrorKind, Partitioner, Producer, ProducerConfig, ProducerRecord, RoundRobinPartitioner};
 
 use crate::support::{
-    FOR_EVER, HOUR, Simulated, Store, Wakes, assert_memory_is_back, block_on, fast, ready, stall, tp, value_of,
+    FOREVER, HOUR, SimulatedBroker, TestDir, WakeCounter, assert_memory_released, block_on, no_fsync, ready,
+    stall_writer, tp, value_for_batch_size,
 };
 
 /// A partitioner that returns a preset partition and records its calls.
 #[derive(Clone, Debug, Default)]
-struct Asked {
-    says: Arc<AtomicI32>,
-    asked: Arc<Mutex<Vec<(String, i32)>>>,
+struct RecordingPartitioner {
+    result: Arc<AtomicI32>,
+    calls: Arc<Mutex<Vec<(String, i32)>>>,
 }
 
-impl Asked {
-    fn saying(partition: i32) -> Self {
-        let asked = Asked::default();
-        asked.says.store(partition, Ordering::SeqCst);
-        asked
+impl RecordingPartitioner {
+    fn returning(partition: i32) -> Self {
+        let calls = RecordingPartitioner::default();
+        calls.result.store(partition, Ordering::SeqCst);
+        calls
     }
 
     fn count(&self) -> usize {
-        self.asked.lock().unwrap().len()
+        self.calls.lock().unwrap().len()
     }
 }
 
-impl Partitioner for Asked {
+impl Partitioner for RecordingPartitioner {
     fn partition(&self, record: &ProducerRecord<'_>, partitions: i32) -> i32 {
-        let says = self.says.load(Ordering::SeqCst); // read before the call becomes visible to the test
-        self.asked.lock().unwrap().push((record.get_topic().to_owned(), partitions));
-        says
+        let result = self.result.load(Ordering::SeqCst); // read before the call becomes visible to the test
+        self.calls.lock().unwrap().push((record.get_topic().to_owned(), partitions));
+        result
     }
 }
 
@@ -48,14 +49,14 @@ fn config() -> ProducerConfig {
 
 #[test]
 fn partitioner_is_called_once_per_record_without_explicit_partition() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast());
-    let partitioner = Asked::saying(2);
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync());
+    let partitioner = RecordingPartitioner::returning(2);
     let producer = broker.producer(config().partitioner(partitioner.clone())).unwrap();
     producer.send(ProducerRecord::new("t", "v").key("k")).unwrap().detach();
     producer.try_send(ProducerRecord::new("t", "v")).unwrap().detach();
     block_on(producer.send_async(ProducerRecord::new("t", "v"))).unwrap().detach();
-    assert_eq!(*partitioner.asked.lock().unwrap(), [(); 3].map(|()| ("t".to_owned(), 3)));
+    assert_eq!(*partitioner.calls.lock().unwrap(), [(); 3].map(|()| ("t".to_owned(), 3)));
     producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap().detach();
     assert_eq!(partitioner.count(), 3);
     producer.flush().unwrap();
@@ -64,16 +65,16 @@ fn partitioner_is_called_once_per_record_without_explicit_partition() {
 
 #[test]
 fn partitioner_is_not_called_again_after_waiting_for_memory() {
-    let simulated = Simulated::with_topic(2, fast());
-    let partitioner = Asked::saying(1);
-    let config = config().buffer_memory(3000).batch_size(1000).max_block(FOR_EVER);
+    let simulated = SimulatedBroker::with_topic(2, no_fsync());
+    let partitioner = RecordingPartitioner::returning(1);
+    let config = config().buffer_memory(3000).batch_size(1000).max_block(FOREVER);
     let producer = simulated.broker.producer(config.partitioner(partitioner.clone())).unwrap();
     thread::scope(|scope| {
-        let (held, writer) = stall(scope, &simulated.disk, &producer, value_of(3000));
-        let (mut future, wakes) = (producer.send_async(ProducerRecord::new("t", "v")), Wakes::new());
+        let (held, writer) = stall_writer(scope, &simulated.disk, &producer, value_for_batch_size(3000));
+        let (mut future, wakes) = (producer.send_async(ProducerRecord::new("t", "v")), WakeCounter::new());
         assert!(wakes.poll(&mut future).is_pending());
         assert_eq!(partitioner.count(), 1);
-        partitioner.says.store(0, Ordering::SeqCst);
+        partitioner.result.store(0, Ordering::SeqCst);
         let sender = scope.spawn(|| producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap().partition);
         while partitioner.count() < 2 {
             thread::yield_now();
@@ -84,23 +85,23 @@ fn partitioner_is_not_called_again_after_waiting_for_memory() {
         assert_eq!(sender.join().unwrap(), tp(0));
     });
     assert_eq!(partitioner.count(), 2);
-    assert_memory_is_back(&producer);
+    assert_memory_released(&producer);
 }
 
 /// The partition that was chosen before the topic grew still applies.
 #[test]
 fn partitioner_is_not_called_again_after_waiting_for_partition() {
-    let simulated = Simulated::with_topic(1, fast());
-    let partitioner = Asked::saying(1);
-    let producer = simulated.broker.producer(config().max_block(FOR_EVER).partitioner(partitioner.clone())).unwrap();
-    let (mut future, wakes) = (producer.send_async(ProducerRecord::new("t", "v")), Wakes::new());
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let partitioner = RecordingPartitioner::returning(1);
+    let producer = simulated.broker.producer(config().max_block(FOREVER).partitioner(partitioner.clone())).unwrap();
+    let (mut future, wakes) = (producer.send_async(ProducerRecord::new("t", "v")), WakeCounter::new());
     assert!(wakes.poll(&mut future).is_pending());
     thread::scope(|scope| {
         let sender = scope.spawn(|| producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap().partition);
         while partitioner.count() < 2 {
             thread::yield_now();
         }
-        partitioner.says.store(0, Ordering::SeqCst);
+        partitioner.result.store(0, Ordering::SeqCst);
         simulated.broker.create_partitions("t", 2).unwrap();
         assert_eq!(ready(wakes.poll(&mut future)).unwrap().wait().unwrap().partition, tp(1));
         assert_eq!(sender.join().unwrap(), tp(1));
@@ -110,20 +111,20 @@ fn partitioner_is_not_called_again_after_waiting_for_partition() {
     let mut future = producer.send_async(ProducerRecord::new("new", "v"));
     assert!(wakes.poll(&mut future).is_pending());
     assert_eq!(partitioner.count(), 2);
-    simulated.broker.create_topic("new", 5, fast()).unwrap();
+    simulated.broker.create_topic("new", 5, no_fsync()).unwrap();
     ready(wakes.poll(&mut future)).unwrap().detach();
-    assert_eq!(partitioner.asked.lock().unwrap()[2..], [("new".to_owned(), 5)]);
+    assert_eq!(partitioner.calls.lock().unwrap()[2..], [("new".to_owned(), 5)]);
 }
 
 #[test]
 fn negative_partitioner_result_fails_only_that_send() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
-    let partitioner = Asked::saying(1);
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
+    let partitioner = RecordingPartitioner::returning(1);
     let producer = broker.producer(config().partitioner(partitioner.clone())).unwrap();
     let before = producer.send(ProducerRecord::new("t", "v")).unwrap();
-    for answer in [-1, i32::MIN] {
-        partitioner.says.store(answer, Ordering::SeqCst);
+    for choice in [-1, i32::MIN] {
+        partitioner.result.store(choice, Ordering::SeqCst);
         let record = || ProducerRecord::new("t", "v");
         let errors = [
             producer.send(record()).unwrap_err(),
@@ -133,19 +134,19 @@ fn negative_partitioner_result_fails_only_that_send() {
         ];
         for error in errors {
             assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
-            assert!(error.to_string().contains(&answer.to_string()), "{error}");
+            assert!(error.to_string().contains(&choice.to_string()), "{error}");
         }
     }
-    partitioner.says.store(2, Ordering::SeqCst);
+    partitioner.result.store(2, Ordering::SeqCst);
     let error = producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap_err();
     assert!(
         matches!(error.kind(), ErrorKind::Timeout { .. }),
         "send should wait for the partition to be created: {error}"
     );
-    partitioner.says.store(1, Ordering::SeqCst);
+    partitioner.result.store(1, Ordering::SeqCst);
     assert_eq!(producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap().offset, 1);
     assert_eq!(before.wait().unwrap().offset, 0);
-    assert_memory_is_back(&producer);
+    assert_memory_released(&producer);
 }
 
 #[test]
@@ -155,8 +156,8 @@ fn round_robin_partitioner_cycles_through_partitions() {
         ProducerConfig::from_properties([("partitioner.class", "RoundRobinPartitioner"), ("linger.ms", "1000")])
             .unwrap(),
     ] {
-        let store = Store::new();
-        let broker = store.open_with_topic(3, fast());
+        let store = TestDir::new();
+        let broker = store.open_with_topic(3, no_fsync());
         let producer = broker.producer(config).unwrap();
         let sent = (0..9).map(|_| producer.send(ProducerRecord::new("t", "v").key("same")).unwrap().wait().unwrap());
         let partitions: Vec<_> = sent.map(|sent| sent.partition.partition()).collect();
@@ -179,8 +180,8 @@ fn partitions_of(producer: &Producer, count: usize, key: Option<&str>) -> Vec<i3
 
 #[test]
 fn key_selects_partition_unless_keys_are_ignored() {
-    let store = Store::new();
-    let broker = store.open_with_topic(10, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(10, no_fsync());
     let keyed = broker.producer(config().batch_size(1000)).unwrap();
     assert_eq!(partitions_of(&keyed, 200, Some("user-1")), [8; 200], "murmur2 modulo 10");
     let ignoring = broker.producer(config().batch_size(1000).partitioner_ignore_keys(true)).unwrap();
@@ -194,7 +195,7 @@ fn key_selects_partition_unless_keys_are_ignored() {
 #[test]
 fn sticky_partitioning_fills_batches_and_uses_all_partitions() {
     for adaptive in [true, false] {
-        let simulated = Simulated::with_topic(5, fast());
+        let simulated = SimulatedBroker::with_topic(5, no_fsync());
         let producer = simulated.broker.producer(config().batch_size(1000).partitioner_adaptive(adaptive)).unwrap();
         let partitions = partitions_of(&producer, 4000, None);
         let runs: Vec<_> = partitions.chunk_by(|left, right| left == right).map(<[i32]>::len).collect();
@@ -212,46 +213,47 @@ fn sticky_partitioning_fills_batches_and_uses_all_partitions() {
 #[test]
 fn adaptive_partitioning_avoids_backlogged_partition() {
     let counted = |adaptive| {
-        let simulated = Simulated::with_topic(2, fast());
+        let simulated = SimulatedBroker::with_topic(2, no_fsync());
         let config =
             config().batch_size(1000).partitioner_adaptive(adaptive).buffer_memory(10 << 20).enable_idempotence(false);
         let producer = simulated.broker.producer(config).unwrap();
-        let mut behind = 0;
+        let mut backlogged = 0;
         thread::scope(|scope| {
-            let (held, writer) = stall(scope, &simulated.disk, &producer, b"stuck".to_vec());
+            let (held, writer) = stall_writer(scope, &simulated.disk, &producer, b"stuck".to_vec());
             for _ in 0..200 {
-                producer.send(ProducerRecord::new("t", &value_of(900)).partition(0)).unwrap().detach();
+                producer.send(ProducerRecord::new("t", &value_for_batch_size(900)).partition(0)).unwrap().detach();
             }
             // Writes to the other partition block too. A separate thread takes that blocked write, so the other
             // partition also builds a backlog, but a much shorter one.
-            let other =
-                scope.spawn(|| producer.send(ProducerRecord::new("t", &value_of(1000)).partition(1)).unwrap().wait());
+            let other = scope.spawn(|| {
+                producer.send(ProducerRecord::new("t", &value_for_batch_size(1000)).partition(1)).unwrap().wait()
+            });
             held.wait_for(2);
             let acks: Vec<_> = (0..1000).map(|_| producer.send(ProducerRecord::new("t", &[7; 100])).unwrap()).collect();
             drop(held);
             writer.join().unwrap().unwrap();
             other.join().unwrap().unwrap();
-            producer.flush_by_hand(&simulated);
-            behind = acks.into_iter().filter(|ack| ack.try_wait().unwrap().unwrap().partition == tp(0)).count();
+            producer.flush_with_timer(&simulated);
+            backlogged = acks.into_iter().filter(|ack| ack.try_wait().unwrap().unwrap().partition == tp(0)).count();
         });
-        behind
+        backlogged
     };
     let (adaptive, even) = (counted(true), counted(false));
     assert!(adaptive < even, "{adaptive} of 1000 records with adaptive partitioning, {even} without");
     assert!((250..750).contains(&even), "{even}");
 }
 
-trait FlushByHand {
-    fn flush_by_hand(&self, simulated: &Simulated);
+trait FlushWithTimer {
+    fn flush_with_timer(&self, simulated: &SimulatedBroker);
 }
 
-impl FlushByHand for Producer {
+impl FlushWithTimer for Producer {
     /// Flushes while running the simulated timer, which writes long queues.
-    fn flush_by_hand(&self, simulated: &Simulated) {
+    fn flush_with_timer(&self, simulated: &SimulatedBroker) {
         thread::scope(|scope| {
             let flushed = scope.spawn(|| self.flush());
             while !flushed.is_finished() {
-                simulated.pass(Duration::from_millis(1));
+                simulated.advance(Duration::from_millis(1));
                 thread::yield_now();
             }
             flushed.join().unwrap().unwrap();
@@ -261,8 +263,8 @@ impl FlushByHand for Producer {
 
 #[test]
 fn added_partitions_are_used_immediately() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = broker.producer(config().batch_size(1000)).unwrap();
     assert_eq!(partitions_of(&producer, 50, None), [0; 50]);
     broker.create_partitions("t", 4).unwrap();

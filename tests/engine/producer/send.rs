@@ -11,11 +11,11 @@ use thalweg::{
     Broker, CleanupPolicy, Durability, ErrorKind, ProducerConfig, ProducerRecord, TimestampType, TopicConfig,
 };
 
-use crate::support::{Store, all_values, fast, is_unknown, producer, tp};
+use crate::support::{TestDir, all_values, is_unknown_topic, no_fsync, producer, tp};
 
 #[test]
 fn ack_reports_partition_offset_timestamp_and_durability() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(10, TopicConfig::new());
     let producer = producer(&broker);
     let record = || ProducerRecord::new("t", "value").key("user-1").timestamp(1_700_000_000_000);
@@ -31,7 +31,7 @@ fn ack_reports_partition_offset_timestamp_and_durability() {
 #[test]
 fn ack_reports_at_least_the_topic_durability() {
     for mode in [Durability::Os, Durability::Interval, Durability::Fsync] {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = store.open_with_topic(1, TopicConfig::new().durability(mode));
         let sent = producer(&broker).send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
         assert!(sent.durability >= mode);
@@ -41,8 +41,8 @@ fn ack_reports_at_least_the_topic_durability() {
 
 #[test]
 fn keys_values_headers_and_timestamps_round_trip() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = producer(&broker);
     let full = ProducerRecord::new("t", "value").key("key").timestamp(7);
     let full = full.header("a", Some("1")).header("a", Some("")).header("", None::<&str>);
@@ -64,12 +64,12 @@ fn keys_values_headers_and_timestamps_round_trip() {
 
 #[test]
 fn batch_is_written_when_full_after_linger_or_on_flush() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let partition = broker.partition(&tp(0)).unwrap();
-    let patient = ProducerConfig::new().linger(Duration::from_secs(3600));
+    let long_linger = ProducerConfig::new().linger(Duration::from_secs(3600));
 
-    let small = broker.producer(patient.clone().batch_size(1000)).unwrap();
+    let small = broker.producer(long_linger.clone().batch_size(1000)).unwrap();
     for _ in 0..20 {
         small.send(ProducerRecord::new("t", &[0; 100])).unwrap().detach();
     }
@@ -85,13 +85,13 @@ fn batch_is_written_when_full_after_linger_or_on_flush() {
     consumer.seek(&tp(0), 20).unwrap();
     assert_eq!(crate::support::poll_values(&mut consumer, 1)[0].1, 20, "the linger timer should write the record");
 
-    let waited = broker.producer(patient).unwrap();
+    let waited = broker.producer(long_linger).unwrap();
     assert_eq!(waited.send(ProducerRecord::new("t", "waited for")).unwrap().wait().unwrap().offset, 21);
 }
 
 #[test]
 fn records_of_each_thread_stay_in_order() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let producer = broker.producer(ProducerConfig::new().batch_size(500)).unwrap();
     thread::scope(|scope| {
@@ -118,27 +118,27 @@ fn records_of_each_thread_stay_in_order() {
 /// Defends D12.
 #[test]
 fn rejected_record_fails_its_ack_and_no_other_record() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
-    let bounded = fast().message_timestamp_before_max(Duration::from_secs(60)).max_message_bytes(2000);
+    let bounded = no_fsync().message_timestamp_before_max(Duration::from_secs(60)).max_message_bytes(2000);
     broker.create_topic("t", 2, bounded).unwrap();
-    broker.create_topic("compacted", 1, fast().cleanup_policy(CleanupPolicy::Compact)).unwrap();
+    broker.create_topic("compacted", 1, no_fsync().cleanup_policy(CleanupPolicy::Compact)).unwrap();
     let producer = producer(&broker);
     let error = |record: ProducerRecord<'_>| producer.send(record).unwrap().wait().unwrap_err();
-    let refused = |record: ProducerRecord<'_>| error(record).kind().clone();
+    let error_kind = |record: ProducerRecord<'_>| error(record).kind().clone();
 
     let good = producer.send(ProducerRecord::new("t", "good").partition(0)).unwrap();
-    assert!(matches!(refused(ProducerRecord::new("t", &[0; 1990])), ErrorKind::RecordTooLarge { limit: 2000, .. }));
-    assert!(matches!(refused(ProducerRecord::new("t", "old").timestamp(1)), ErrorKind::InvalidTimestamp { .. }));
+    assert!(matches!(error_kind(ProducerRecord::new("t", &[0; 1990])), ErrorKind::RecordTooLarge { limit: 2000, .. }));
+    assert!(matches!(error_kind(ProducerRecord::new("t", "old").timestamp(1)), ErrorKind::InvalidTimestamp { .. }));
     let future = ProducerRecord::new("t", "future").timestamp(i64::MAX);
-    assert!(matches!(refused(future), ErrorKind::InvalidTimestamp { .. }));
+    assert!(matches!(error_kind(future), ErrorKind::InvalidTimestamp { .. }));
     for missing in [ProducerRecord::new("t", "v").partition(2), ProducerRecord::new("none", "v")] {
         let missing = error(missing);
-        assert!(matches!(missing.kind(), ErrorKind::Timeout { .. }) && is_unknown(&missing), "{missing}");
+        assert!(matches!(missing.kind(), ErrorKind::Timeout { .. }) && is_unknown_topic(&missing), "{missing}");
     }
-    assert!(matches!(refused(ProducerRecord::new("", "v")), ErrorKind::InvalidTopic { .. }));
-    assert!(matches!(refused(ProducerRecord::new("compacted", "no key")), ErrorKind::InvalidRecord { .. }));
-    assert!(matches!(refused(ProducerRecord::new("__consumer_offsets", "v")), ErrorKind::InvalidTopic { .. }));
+    assert!(matches!(error_kind(ProducerRecord::new("", "v")), ErrorKind::InvalidTopic { .. }));
+    assert!(matches!(error_kind(ProducerRecord::new("compacted", "no key")), ErrorKind::InvalidRecord { .. }));
+    assert!(matches!(error_kind(ProducerRecord::new("__consumer_offsets", "v")), ErrorKind::InvalidTopic { .. }));
     assert_eq!(good.wait().unwrap().offset, 0);
     assert_eq!(all_values(&broker), [b"good"]);
 
@@ -149,8 +149,8 @@ fn rejected_record_fails_its_ack_and_no_other_record() {
 
 #[test]
 fn batch_of_exactly_max_message_bytes_is_largest_accepted() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().max_message_bytes(2000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().max_message_bytes(2000));
     let producer = producer(&broker);
     let largest = (1900..2000)
         .rev()
@@ -163,8 +163,8 @@ fn batch_of_exactly_max_message_bytes_is_largest_accepted() {
 
 #[test]
 fn batch_size_is_capped_at_segment_size() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(2000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(2000));
     let producer = broker.producer(ProducerConfig::new().batch_size(100_000)).unwrap();
     let acks: Vec<_> = (0..50).map(|_| producer.send(ProducerRecord::new("t", &[7; 500])).unwrap()).collect();
     for ack in acks {
@@ -175,8 +175,8 @@ fn batch_size_is_capped_at_segment_size() {
 
 #[test]
 fn log_append_time_overrides_record_timestamp() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().message_timestamp_type(TimestampType::LogAppendTime));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().message_timestamp_type(TimestampType::LogAppendTime));
     let sent = producer(&broker).send(ProducerRecord::new("t", "v").timestamp(5)).unwrap().wait().unwrap();
     assert!(sent.timestamp > 1_700_000_000_000);
     let records = broker.partition(&tp(0)).unwrap().fetch(0, &Default::default()).unwrap().decode(true).unwrap();
@@ -185,8 +185,8 @@ fn log_append_time_overrides_record_timestamp() {
 
 #[test]
 fn keyless_records_spread_over_all_partitions() {
-    let store = Store::new();
-    let broker = store.open_with_topic(4, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(4, no_fsync());
     let producer = broker.producer(ProducerConfig::new().batch_size(1000)).unwrap();
     for _ in 0..2000 {
         producer.send(ProducerRecord::new("t", &[0; 100])).unwrap().detach();
@@ -199,7 +199,7 @@ fn keyless_records_spread_over_all_partitions() {
 
 #[test]
 fn ack_can_be_awaited() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let producer = producer(&broker);
     let acks: Vec<_> = (0..100u8).map(|value| producer.send(ProducerRecord::new("t", &[value])).unwrap()).collect();
@@ -207,13 +207,13 @@ fn ack_can_be_awaited() {
         assert_eq!(block_on(ack).unwrap().offset, offset as i64);
     }
     let unknown = producer.send(ProducerRecord::new("none", "v")).unwrap();
-    assert!(is_unknown(&block_on(unknown).unwrap_err()));
+    assert!(is_unknown_topic(&block_on(unknown).unwrap_err()));
 }
 
 #[test]
 fn close_flushes_pending_records_and_rejects_new_ones() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let (first, second) = (producer(&broker), producer(&broker));
     let held = first.send(ProducerRecord::new("t", "held back")).unwrap();
     first.close().unwrap();
@@ -229,12 +229,12 @@ fn close_flushes_pending_records_and_rejects_new_ones() {
 
 #[test]
 fn producer_dropped_during_panic_flushes_its_records() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     thread::scope(|scope| {
-        let patient = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
+        let long_linger = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
         let thread = scope.spawn(move || {
-            patient.send(ProducerRecord::new("t", "held")).unwrap().detach();
+            long_linger.send(ProducerRecord::new("t", "held")).unwrap().detach();
             std::panic::resume_unwind(Box::new("the application failed"));
         });
         thread.join().unwrap_err();
@@ -245,8 +245,8 @@ fn producer_dropped_during_panic_flushes_its_records() {
 
 #[test]
 fn invalid_producer_config_is_rejected() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let error = broker.producer(ProducerConfig::new().max_request_size(1 << 31)).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidConfig { key, .. } if key == "max.request.size"));
     let error = broker
@@ -279,7 +279,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 
 #[test]
 fn compressed_batches_are_smaller_and_round_trip() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let value = "the same words again and again, ".repeat(40);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"].map(|name| thalweg::Compression::from_name(name).unwrap()) {
@@ -289,7 +289,7 @@ fn compressed_batches_are_smaller_and_round_trip() {
             continue;
         }
         let topic = codec.name();
-        broker.create_topic(topic, 1, fast()).unwrap();
+        broker.create_topic(topic, 1, no_fsync()).unwrap();
         let producer = broker.producer(ProducerConfig::new().batch_size(8000).compression_type(codec)).unwrap();
         for number in 0..100 {
             let value = format!("{number} {value}");

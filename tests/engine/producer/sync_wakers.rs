@@ -13,12 +13,12 @@ use thalweg::simulation::{Background, SimulatedDisk};
 use thalweg::{BrokerConfig, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
 /// A waker that runs its task inline. The task sends to topic `to` and waits for the acknowledgement.
-struct Inline {
+struct InlineWaker {
     producer: Mutex<Option<Arc<Producer>>>,
     to: &'static str,
 }
 
-impl Wake for Inline {
+impl Wake for InlineWaker {
     fn wake(self: Arc<Self>) {
         let producer = self.producer.lock().unwrap().take();
         if let Some(producer) = producer {
@@ -39,7 +39,7 @@ fn waker_of_one_topic_can_wait_for_another_topic_in_same_sync() {
         let mut acks = Vec::new();
         for (topic, other) in [("a", "b"), ("b", "a")] {
             broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
-            let waker = Inline { producer: Mutex::new(Some(Arc::clone(&producer))), to: other };
+            let waker = InlineWaker { producer: Mutex::new(Some(Arc::clone(&producer))), to: other };
             acks.push((producer.send(ProducerRecord::new(topic, "v")).unwrap(), Waker::from(Arc::new(waker))));
         }
         for (ack, waker) in &mut acks {

@@ -10,11 +10,11 @@ use thalweg::simulation::Background;
 use thalweg::{Broker, TopicPartition};
 
 use crate::queue::order::{push, push_keyed, take, try_take};
-use crate::share::delivery::{SECOND, Simulated};
+use crate::share::delivery::{SECOND, SimulatedDir};
 use crate::support::eventually;
 
 /// Kills the process while `jobs` are running, and opens the broker again.
-fn crash<T>(world: &Simulated, broker: Broker, jobs: T) -> Broker {
+fn crash<T>(world: &SimulatedDir, broker: Broker, jobs: T) -> Broker {
     world.disk.kill();
     drop(jobs);
     drop(broker);
@@ -30,7 +30,7 @@ fn reasons(broker: &Broker, queue: &str) -> Vec<String> {
 #[test]
 fn crashing_jobs_use_no_attempts_of_other_queues() {
     for (bad_tries, healthy_tries) in [(5, 5), (8, 1), (1, 2)] {
-        let world = Simulated::new();
+        let world = SimulatedDir::new();
         let mut broker = world.open();
         let config = |tries| QueueConfig::new().tries(tries).first_retry_after(Duration::ZERO);
         push(&broker.queue_with("bad", config(bad_tries)).unwrap(), &["crashes"; 2]);
@@ -56,7 +56,7 @@ fn crashing_jobs_use_no_attempts_of_other_queues() {
 
 #[test]
 fn isolated_job_pauses_other_queues_for_a_limited_time() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let mut broker = world.open();
     let queues = |broker: &Broker| ["a", "b"].map(|name| broker.queue(name).unwrap());
     for queue in queues(&broker).iter() {
@@ -70,9 +70,9 @@ fn isolated_job_pauses_other_queues_for_a_limited_time() {
     let [a, b] = queues(&broker);
     let _isolated = take(&a);
     assert!(try_take(&b).is_none());
-    world.pass(&broker, 11 * SECOND);
+    world.advance(&broker, 11 * SECOND);
     assert!(try_take(&b).is_none(), "the possible poison job of queue b must wait for the running job");
-    world.pass(&broker, 11 * SECOND);
+    world.advance(&broker, 11 * SECOND);
     assert_eq!(take(&b).delivery_count(), 3);
 }
 
@@ -110,13 +110,13 @@ fn hanging_handler_keeps_its_job_and_key_from_other_handlers() {
     for (tries, end, later) in
         [(5, End::Accept, &[1][..]), (1, End::Accept, &[1]), (5, failed(), &[0, 1]), (1, failed(), &[1])]
     {
-        let world = Simulated::new();
+        let world = SimulatedDir::new();
         let broker = world.open();
         let queue = broker.queue_with("q", keyed_with_time_limit(tries)).unwrap();
         push_keyed(&queue, ["a", "a"]);
         let dead = usize::from(tries == 1 && end != End::Accept);
         with_hanging_handler(&queue, end, |starts, release| {
-            world.pass(&broker, 5 * SECOND);
+            world.advance(&broker, 5 * SECOND);
             push_keyed(&queue, ["b"]);
             assert_eq!(starts.recv_timeout(60 * SECOND), Ok(2));
             release();
@@ -132,7 +132,7 @@ fn hanging_handler_keeps_its_job_and_key_from_other_handlers() {
 
 #[test]
 fn reopened_queue_does_not_start_a_job_whose_handler_still_runs() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();
     push(&queue, &["hangs"]);
@@ -154,7 +154,7 @@ fn reopened_queue_does_not_start_a_job_whose_handler_still_runs() {
 #[test]
 fn reasons_survive_snapshots_closes_and_kills() {
     for is_killed in [false, true] {
-        let world = Simulated::new();
+        let world = SimulatedDir::new();
         let broker = world.open();
         let queue = broker.queue_with("q", QueueConfig::new().first_retry_after(3600 * SECOND)).unwrap();
         push(&queue, &["job"; 301]);
@@ -178,15 +178,15 @@ fn reasons_survive_snapshots_closes_and_kills() {
 }
 
 #[derive(Debug)]
-struct Outer(io::Error);
+struct ErrorWithSource(io::Error);
 
-impl fmt::Display for Outer {
+impl fmt::Display for ErrorWithSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("cannot send")
     }
 }
 
-impl Error for Outer {
+impl Error for ErrorWithSource {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         Some(&self.0)
     }
@@ -195,27 +195,27 @@ impl Error for Outer {
 #[test]
 fn reason_includes_the_chain_of_causes() {
     /// Prints its causes in the alternate format, as `anyhow::Error` does.
-    struct Report;
-    impl fmt::Display for Report {
+    struct ChainedReport;
+    impl fmt::Display for ChainedReport {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str(if f.alternate() { "cannot send: refused" } else { "cannot send" })
         }
     }
-    let error = || Outer(io::Error::other("refused"));
+    let error = || ErrorWithSource(io::Error::other("refused"));
     let ends = [
         End::from_error(&error()),
         Err::<(), Box<dyn Error>>(error().into()).into_end(),
         Err::<(), Box<dyn Error + Send>>(Box::new(error())).into_end(),
         Err::<(), Box<dyn Error + Send + Sync>>(error().into()).into_end(),
         Err::<(), _>(io::Error::other(error())).into_end(),
-        Err::<(), _>(Report).into_end(),
+        Err::<(), _>(ChainedReport).into_end(),
     ];
     assert_eq!(ends, [(); 6].map(|()| End::Fail("cannot send: refused".to_owned())));
 }
 
 #[test]
 fn longest_delays_saturate_also_after_a_restart() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let config = QueueConfig::new().first_retry_after(Duration::MAX).time_for_a_job(Duration::MAX);
     let broker = world.open();
     let queue = broker.queue_with("q", config).unwrap();

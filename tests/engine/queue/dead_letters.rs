@@ -10,7 +10,7 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
-use crate::share::delivery::Simulated;
+use crate::share::delivery::SimulatedDir;
 
 /// Rejects every available job, and writes the dead letters.
 fn reject_all(broker: &Broker, queue: &Queue) {
@@ -28,7 +28,7 @@ fn queue_with_letters(broker: &Broker, count: usize) -> Queue {
     queue
 }
 
-fn free_space(world: &Simulated, broker: &Broker) {
+fn free_space(world: &SimulatedDir, broker: &Broker) {
     world.clock().advance(Duration::from_secs(1));
     broker.enforce_retention().unwrap();
 }
@@ -48,7 +48,7 @@ fn every_accepted_job_survives_its_dead_letter_and_a_redrive() {
     jobs[0].value = Some(large.clone());
     jobs[1].headers.push(("large".to_owned(), Some(large)));
     for existing in [None, Some(TopicConfig::new().segment_bytes(1 << 20))] {
-        let world = Simulated::new();
+        let world = SimulatedDir::new();
         let broker = world.open();
         if let Some(config) = existing {
             drop(broker.create_topic("dlq.q", 1, config).unwrap());
@@ -77,7 +77,7 @@ fn every_accepted_job_survives_its_dead_letter_and_a_redrive() {
 
 #[test]
 fn redrive_covers_only_dead_letters_that_existed_at_its_start() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let (queue, seen) = (queue_with_letters(&broker, 600), Cell::new(0));
     let fail_again = |_: &_| {
@@ -93,7 +93,7 @@ fn redrive_covers_only_dead_letters_that_existed_at_its_start() {
 
 #[test]
 fn overlapping_redrives_send_each_dead_letter_once() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let (queue, inner) = (queue_with_letters(&broker, 6), Cell::new(0));
     let overlap = |letter: &thalweg::queue::DeadLetter| {
@@ -108,7 +108,7 @@ fn overlapping_redrives_send_each_dead_letter_once() {
 
 #[test]
 fn pages_list_each_unhandled_dead_letter_once() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     drop(queue_with_letters(&broker, 20));
     assert_eq!(broker.discard("q", |letter| letter.offset % 3 == 1).unwrap(), 7);
@@ -127,7 +127,7 @@ fn only_redriven_or_discarded_dead_letters_are_deleted() {
     let released = TopicConfig::new().retention(None).errors_deadletterqueue_group_enable(true);
     let own = TopicConfig::new().retention(None);
     for (existing, is_freed) in [(None, true), (Some(released), true), (Some(own), false)] {
-        let world = Simulated::new();
+        let world = SimulatedDir::new();
         let broker = world.open();
         if let Some(config) = existing {
             drop(broker.create_topic("dlq.q", 1, config).unwrap());
@@ -157,7 +157,7 @@ fn only_redriven_or_discarded_dead_letters_are_deleted() {
 
 #[test]
 fn recreated_queue_has_no_dead_letters() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     drop(queue_with_letters(&broker, 3));
     assert!(broker.create_topic("q", 1, TopicConfig::new()).is_err());
@@ -170,7 +170,7 @@ fn recreated_queue_has_no_dead_letters() {
 
 #[test]
 fn corrupt_redrive_state_is_reported_by_every_call() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     drop(queue_with_letters(&broker, 3));
     for offset in 0..2 {
@@ -203,7 +203,7 @@ fn discard_reaches_past_100_000_kept_dead_letters() {
     if std::env::var_os("THALWEG_LONG").is_none() {
         return;
     }
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue_with("q", QueueConfig::new().durability(Durability::Os)).unwrap();
     queue.push_all(vec!["job"; 100_010]).unwrap().wait().unwrap();

@@ -13,12 +13,12 @@ use thalweg::{
     TopicPartition, typed,
 };
 
-use crate::support::{Store, block_on};
+use crate::support::{TestDir, block_on};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs eight workers until the queue is empty.
-fn work_off<E: thalweg::queue::IntoEnd>(queue: &Queue, handler: impl Fn(&thalweg::queue::Delivery) -> E + Sync) {
+fn drain<E: thalweg::queue::IntoEnd>(queue: &Queue, handler: impl Fn(&thalweg::queue::Delivery) -> E + Sync) {
     thread::scope(|scope| {
         scope.spawn(|| {
             while !queue.is_empty().unwrap() {
@@ -32,7 +32,7 @@ fn work_off<E: thalweg::queue::IntoEnd>(queue: &Queue, handler: impl Fn(&thalweg
 
 #[test]
 fn jobs_pushed_before_first_worker_run_and_free_their_space() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
     let config = || QueueConfig::new().topic(topic.clone().internal_segment_bytes(1000));
@@ -47,7 +47,7 @@ fn jobs_pushed_before_first_worker_run_and_free_their_space() {
     assert_eq!(queue.len().unwrap(), 300);
     assert!(queue.oldest().unwrap().is_some());
     let done = Mutex::new(Vec::new());
-    work_off(&queue, |job| done.lock().unwrap().push(job.text().into_owned()));
+    drain(&queue, |job| done.lock().unwrap().push(job.text().into_owned()));
     let mut done = done.into_inner().unwrap();
     done.sort_by_key(|job| job.parse::<u32>().unwrap());
     assert_eq!(done, jobs);
@@ -59,7 +59,7 @@ fn jobs_pushed_before_first_worker_run_and_free_their_space() {
 
 #[test]
 fn dead_letters_can_be_listed_redriven_and_discarded() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
     for number in [[0], [1], [2], [3], [4], [5]] {
@@ -106,7 +106,7 @@ fn dead_letters_can_be_listed_redriven_and_discarded() {
 /// forever.
 #[test]
 fn dead_letter_calls_create_no_group_without_dead_letters() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
     queue.push("job").unwrap().wait().unwrap();
@@ -120,7 +120,7 @@ fn dead_letter_calls_create_no_group_without_dead_letters() {
 /// A group and its partitions reference each other, so `Debug` could recurse forever.
 #[test]
 fn queue_types_have_terminating_debug_output() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
     queue.push("job").unwrap().wait().unwrap();
@@ -133,20 +133,20 @@ fn queue_types_have_terminating_debug_output() {
 
 #[test]
 fn jobs_with_same_key_run_in_order_one_at_a_time() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let config = QueueConfig::new().one_at_a_time_by_key().first_retry_after(Duration::from_millis(1)).tries(3);
     let queue = broker.queue_with("mails", config).unwrap();
     let jobs: Vec<_> = (0..1000).map(|number| (format!("key {}", number % 10), number.to_string())).collect();
     let records = jobs.iter().map(|(key, value)| ProducerRecord::new("mails", value).key(key));
     queue.producer().send_all(records).unwrap().wait().unwrap();
-    let (in_hand, most, done) = (Mutex::new(HashMap::new()), AtomicUsize::new(0), Mutex::new(HashMap::new()));
-    work_off(&queue, |job| {
+    let (running, most, done) = (Mutex::new(HashMap::new()), AtomicUsize::new(0), Mutex::new(HashMap::new()));
+    drain(&queue, |job| {
         let (key, number) = (job.key().unwrap().to_vec(), job.text().parse::<u32>().unwrap());
         {
-            let mut in_hand = in_hand.lock().unwrap();
-            assert_eq!(in_hand.insert(key.clone(), number), None, "only one job per key may run at a time");
-            most.fetch_max(in_hand.len(), Ordering::Relaxed);
+            let mut running = running.lock().unwrap();
+            assert_eq!(running.insert(key.clone(), number), None, "only one job per key may run at a time");
+            most.fetch_max(running.len(), Ordering::Relaxed);
         }
         thread::yield_now();
         // One job in a hundred fails once, and the jobs of key 4 always fail.
@@ -154,7 +154,7 @@ fn jobs_with_same_key_run_in_order_one_at_a_time() {
         if !fails {
             done.lock().unwrap().entry(key.clone()).or_insert_with(Vec::new).push(number);
         }
-        in_hand.lock().unwrap().remove(&key);
+        running.lock().unwrap().remove(&key);
         if fails { Err("busy") } else { Ok(()) }
     });
     assert!(most.into_inner() > 1, "jobs with different keys should overlap");
@@ -169,7 +169,7 @@ fn jobs_with_same_key_run_in_order_one_at_a_time() {
 
 #[test]
 fn key_order_survives_restart() {
-    let store = Store::new();
+    let store = TestDir::new();
     let config = || QueueConfig::new().one_at_a_time_by_key();
     let broker = store.open();
     let queue = broker.queue_with("mails", config()).unwrap();
@@ -198,7 +198,7 @@ fn typed_queue_dead_letters_jobs_that_fail_to_deserialize() {
         let text = str::from_utf8(bytes)?;
         if text.is_empty() { Err("it is empty".into()) } else { Ok(text.to_owned()) }
     }
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let queue = typed::Queue::<String>::new(broker.queue("mails").unwrap(), StringSerializer, number);
     for job in ["", "ann"] {
@@ -232,7 +232,7 @@ fn typed_queue_dead_letters_jobs_that_fail_to_deserialize() {
 
 #[test]
 fn job_dropped_by_cancelled_task_is_redelivered() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue_with("mails", QueueConfig::new().first_retry_after(Duration::ZERO)).unwrap();
     thread::scope(|scope| {
@@ -256,7 +256,7 @@ fn job_dropped_by_cancelled_task_is_redelivered() {
 
 #[test]
 fn group_id_cannot_be_both_share_group_and_consumer_group() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let share = || broker.share_consumer(ShareConsumerConfig::new().group_id("g"));
     drop(share().unwrap());
@@ -278,7 +278,7 @@ fn group_id_cannot_be_both_share_group_and_consumer_group() {
 
 #[test]
 fn share_group_can_be_reset_or_deleted_only_when_empty() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
     queue.push_all(["1", "2", "3"]).unwrap().wait().unwrap();
@@ -306,7 +306,7 @@ fn share_group_can_be_reset_or_deleted_only_when_empty() {
 
 #[test]
 fn queue_topic_can_be_consumed_deleted_and_recreated() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
     queue.push("ann").unwrap().wait().unwrap();
@@ -325,7 +325,7 @@ fn queue_topic_can_be_consumed_deleted_and_recreated() {
 
 #[test]
 fn worker_blocked_by_record_lock_limit_resumes_after_accept() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let config = QueueConfig::new().group(ShareConsumerConfig::new().share_partition_max_record_locks(1));
     let queue = broker.queue_with("mails", config).unwrap();
@@ -341,7 +341,7 @@ fn worker_blocked_by_record_lock_limit_resumes_after_accept() {
 
 #[test]
 fn invalid_dead_letter_topic_is_rejected() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let error = broker.share_consumer(ShareConsumerConfig::new().group_id("größe")).unwrap_err();
     assert!(error.to_string().contains("errors.deadletterqueue.topic.name cannot be dlq.größe"), "{error}");
@@ -353,7 +353,7 @@ fn invalid_dead_letter_topic_is_rejected() {
 
 #[test]
 fn retention_never_deletes_unfinished_jobs() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     broker.create_topic("there", 1, TopicConfig::new().retention(Some(SECOND))).unwrap();
     let larger = QueueConfig::new().topic(TopicConfig::new().retention(Some(SECOND)).max_message_bytes(3 << 20));
@@ -369,7 +369,7 @@ fn retention_never_deletes_unfinished_jobs() {
 
 #[test]
 fn failed_redrive_keeps_only_the_unsendable_dead_letter() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let config = QueueConfig::new().topic(TopicConfig::new().max_message_bytes(3 << 20));
     let queue = broker.queue_with("mails", config).unwrap();
@@ -392,7 +392,7 @@ fn failed_redrive_keeps_only_the_unsendable_dead_letter() {
 
 #[test]
 fn closed_queue_leaves_group_and_rejected_queue_creates_no_topic() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
     queue.close(SECOND).unwrap();
@@ -411,7 +411,7 @@ fn closed_queue_leaves_group_and_rejected_queue_creates_no_topic() {
 
 #[test]
 fn queue_calls_fail_after_broker_close() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
     queue.push("a job").unwrap().wait().unwrap();

@@ -8,8 +8,8 @@ use thalweg::queue::{Delivery, Queue, QueueConfig, ShareConsumerConfig, ShareRec
 use thalweg::simulation::Background;
 use thalweg::{ProducerRecord, TopicPartition};
 
-use crate::share::delivery::{SECOND, Simulated};
-use crate::support::{Wakes, block_on};
+use crate::share::delivery::{SECOND, SimulatedDir};
+use crate::support::{WakeCounter, block_on};
 
 pub(crate) fn push(queue: &Queue, jobs: &[&str]) {
     queue.push_all(jobs).unwrap().wait().unwrap();
@@ -42,7 +42,7 @@ fn drain(queue: &Queue) -> Vec<String> {
 #[test]
 fn jobs_run_in_the_order_in_which_they_became_runnable() {
     for restarts in [false, true] {
-        let world = Simulated::new();
+        let world = SimulatedDir::new();
         let mut broker = world.open();
         let mut queue = broker.queue("q").unwrap();
         push(&queue, &["due at 3", "due at 1", "at once", "pushed at 0"]);
@@ -51,7 +51,7 @@ fn jobs_run_in_the_order_in_which_they_became_runnable() {
             take(&queue).postpone(delay * SECOND).wait().unwrap();
         }
         for job in ["pushed at 2", "pushed at 4"] {
-            world.pass(&broker, 2 * SECOND);
+            world.advance(&broker, 2 * SECOND);
             push(&queue, &[job]);
         }
         if restarts {
@@ -65,7 +65,7 @@ fn jobs_run_in_the_order_in_which_they_became_runnable() {
 
 #[test]
 fn job_that_fails_without_backoff_does_not_overtake_others() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue_with("q", QueueConfig::new().first_retry_after(Duration::ZERO)).unwrap();
     push(&queue, &["fails", "other"]);
@@ -75,7 +75,7 @@ fn job_that_fails_without_backoff_does_not_overtake_others() {
 
 #[test]
 fn backlog_of_one_key_does_not_block_other_keys() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let group = ShareConsumerConfig::new().share_partition_max_waiting_records(100);
     let queue = broker.queue_with("q", QueueConfig::new().group(group).one_at_a_time_by_key()).unwrap();
@@ -103,7 +103,7 @@ fn backlog_of_one_key_does_not_block_other_keys() {
 
 #[test]
 fn busy_keys_on_all_workers_let_a_later_key_run() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue_with("q", QueueConfig::new().one_at_a_time_by_key()).unwrap();
     push_keyed(&queue, ["a"; 100].into_iter().chain(["b"; 100]).chain(["c"]));
@@ -114,13 +114,13 @@ fn busy_keys_on_all_workers_let_a_later_key_run() {
 
 #[test]
 fn due_retries_and_pending_dead_letters_are_counted_and_listed() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();
     push(&queue, &["retried", "rejected"]);
     take(&queue).fail("busy").wait().unwrap();
     let rejected = take(&queue);
-    world.pass(&broker, 2 * SECOND);
+    world.advance(&broker, 2 * SECOND);
     rejected.reject("invalid").wait().unwrap();
     let records = broker.share_records("q", &TopicPartition::new("q", 0)).unwrap();
     let listed: Vec<_> = records.iter().map(|record| (record.state, record.until, record.reason.as_deref())).collect();
@@ -132,7 +132,7 @@ fn due_retries_and_pending_dead_letters_are_counted_and_listed() {
 
 #[test]
 fn len_counts_overdue_scheduled_jobs_and_added_partitions() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();
     queue.push_after(SECOND, "scheduled").unwrap().wait().unwrap();
@@ -148,12 +148,12 @@ fn len_counts_overdue_scheduled_jobs_and_added_partitions() {
 
 #[test]
 fn unpolled_take_future_does_not_swallow_wakeup_of_other_tasks() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();
-    let (mut parked, mut active, wakes) = (pin!(queue.take_async()), pin!(queue.take_async()), Wakes::new());
+    let (mut parked, mut active, wakes) = (pin!(queue.take_async()), pin!(queue.take_async()), WakeCounter::new());
     for _ in 0..2 {
-        assert!(Wakes::new().poll(&mut parked).is_pending() && wakes.poll(&mut active).is_pending());
+        assert!(WakeCounter::new().poll(&mut parked).is_pending() && wakes.poll(&mut active).is_pending());
     }
     let before = wakes.count();
     push(&queue, &["job"]);
@@ -163,7 +163,7 @@ fn unpolled_take_future_does_not_swallow_wakeup_of_other_tasks() {
 
 #[test]
 fn take_async_in_a_loop_yields_to_executor() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();
     push(&queue, &["job"; 100]);
@@ -172,7 +172,7 @@ fn take_async_in_a_loop_yields_to_executor() {
             queue.take_async().await.unwrap().unwrap().accept().detach();
         }
     });
-    let wakes = Wakes::new();
+    let wakes = WakeCounter::new();
     assert!(wakes.poll(&mut task).is_pending() && wakes.count() == 1);
     assert!(90 < queue.len().unwrap());
     block_on(task);

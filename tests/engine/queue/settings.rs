@@ -7,7 +7,7 @@ use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig};
 
 use crate::queue::order::{push, take, try_take};
-use crate::share::delivery::{SECOND, Simulated};
+use crate::share::delivery::{SECOND, SimulatedDir};
 
 fn tries(count: i32) -> QueueConfig {
     QueueConfig::new().tries(count).first_retry_after(Duration::ZERO)
@@ -20,7 +20,7 @@ fn fail_all(queue: &Queue) -> usize {
 
 #[test]
 fn plain_open_uses_the_stored_settings_after_a_power_cut() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let _queue = broker.queue_with("q", tries(9).time_for_a_job(SECOND)).unwrap();
     let after = tempfile::tempdir().unwrap();
@@ -41,7 +41,7 @@ fn plain_open_uses_the_stored_settings_after_a_power_cut() {
 
 #[test]
 fn queue_with_changes_the_settings_of_open_handles() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let first = broker.queue_with("q", tries(2)).unwrap();
     let plain = broker.queue("q").unwrap();
@@ -54,7 +54,7 @@ fn queue_with_changes_the_settings_of_open_handles() {
 
 #[test]
 fn push_to_a_queue_without_stored_settings_changes_no_other_job() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     // A share consumer stores no settings, like a queue of an earlier release.
     crate::share::delivery::fill(&broker, 1);
@@ -75,7 +75,7 @@ fn push_to_a_queue_without_stored_settings_changes_no_other_job() {
 
 #[test]
 fn dead_letter_topic_is_found_without_a_member() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("failed");
     let queue = broker.queue_with("q", QueueConfig::new().group(group)).unwrap();
@@ -89,7 +89,7 @@ fn dead_letter_topic_is_found_without_a_member() {
 
 #[test]
 fn recreated_queue_starts_with_the_defaults() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     drop(broker.queue_with("q", tries(7)).unwrap());
     broker.delete_topic("q").unwrap();
@@ -100,7 +100,7 @@ fn recreated_queue_starts_with_the_defaults() {
 
 #[test]
 fn queue_opens_with_new_settings_on_a_full_disk() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     push(&broker.queue("q").unwrap(), &["job"]);
     broker.close().unwrap();
@@ -116,7 +116,7 @@ fn queue_opens_with_new_settings_on_a_full_disk() {
 
 #[test]
 fn first_open_of_a_queue_keeps_imported_dead_letters() {
-    let (source, target) = (Simulated::new(), Simulated::new());
+    let (source, target) = (SimulatedDir::new(), SimulatedDir::new());
     let (from, to) = (source.open(), target.open());
     let queue = from.queue("q").unwrap();
     push(&queue, &["job"]);
@@ -133,7 +133,7 @@ fn first_open_of_a_queue_keeps_imported_dead_letters() {
 
 #[test]
 fn corrupt_settings_are_an_error_until_they_are_set_again() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     for name in ["damaged", "intact"] {
         push(&broker.queue_with(name, tries(3)).unwrap(), &["job"]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Broker, ConsumerConfig, ErrorKind, FetchOptions, Partition, Result};
 
-use crate::support::{Store, consumer, fast, poll_values, producer, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, poll_values, producer, send_each, tp};
 
 const LOG: &str = "00000000000000000000.log";
 
@@ -52,8 +52,8 @@ fn read_everything(partition: &Partition, end: i64) -> Result<usize> {
 #[test]
 fn no_bit_flip_yields_wrong_record() {
     const COUNT: i64 = 20;
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(600).index_interval_bytes(200));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(600).index_interval_bytes(200));
     send_each(&broker, (0..COUNT).map(value));
     broker.close().unwrap();
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
@@ -62,7 +62,7 @@ fn no_bit_flip_yields_wrong_record() {
     logs.sort();
     assert!(logs.len() > 2);
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
-    let (mut refused, mut found, mut harmless) = (0, 0, 0);
+    let (mut found_on_open, mut found, mut harmless) = (0, 0, 0);
     for log in &logs {
         let good = fs::read(log).unwrap();
         for byte in 0..good.len() {
@@ -73,7 +73,7 @@ fn no_bit_flip_yields_wrong_record() {
             let seen_by_opening = !broker.recovery().is_whole();
             match read_everything(&broker.partition(&tp(0)).unwrap(), COUNT) {
                 Ok(0) => harmless += 1,
-                Ok(_) if seen_by_opening => refused += 1,
+                Ok(_) if seen_by_opening => found_on_open += 1,
                 Ok(_) => found += 1,
                 Err(error) => panic!("{error}"),
             }
@@ -83,17 +83,17 @@ fn no_bit_flip_yields_wrong_record() {
             fs::write(store.dir.path().join(".kafka_cleanshutdown"), "").unwrap();
         }
     }
-    assert!(found > 500 && refused > 50, "{found} found by reading, {refused} by opening");
+    assert!(found > 500 && found_on_open > 50, "{found} found by reading, {found_on_open} by opening");
     assert!(harmless <= 4 * COUNT, "only flips in the leader epoch, 4 bytes per batch, may go undetected: {harmless}");
-    println!("{found} flips found by reading, {refused} by opening, {harmless} harmless");
+    println!("{found} flips found by reading, {found_on_open} by opening, {harmless} harmless");
 }
 
 #[test]
 fn corrupt_base_offset_is_detected_without_index_files() {
     for sealed in [false, true] {
         for bit in 0..6 {
-            let store = Store::new();
-            let broker = store.open_with_topic(1, fast().internal_segment_bytes(3000).index_interval_bytes(1));
+            let store = TestDir::new();
+            let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(3000).index_interval_bytes(1));
             send_each(&broker, (0..60).map(value));
             broker.close().unwrap();
             let entries = || fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
@@ -121,8 +121,8 @@ fn corrupt_base_offset_is_detected_without_index_files() {
 
 #[test]
 fn corrupt_batch_length_fails_poll_instead_of_looping() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..300).map(|_| [7; 1000]));
     broker.close().unwrap();
     let good = fs::read(store.file(LOG)).unwrap();
@@ -142,8 +142,8 @@ fn corrupt_batch_length_fails_poll_instead_of_looping() {
 
 #[test]
 fn records_before_corruption_are_readable_with_any_fetch_limit() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().index_interval_bytes(500));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().index_interval_bytes(500));
     send_each(&broker, (0..50).map(|_| [7; 40]));
     broker.close().unwrap();
     let mut content = fs::read(store.file(LOG)).unwrap();
@@ -174,8 +174,8 @@ fn records_before_corruption_are_readable_with_any_fetch_limit() {
 
 #[test]
 fn corrupt_base_offset_in_offsets_topic_fails_only_its_groups() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut committing = consumer(&broker, "my-group"); // partition 12 of 50
     for offset in [10, 20, 30] {
         committing.commit_sync_offsets(&[(tp(0), offset.into())]).unwrap();
@@ -198,12 +198,12 @@ fn corrupt_base_offset_in_offsets_topic_fails_only_its_groups() {
 
 #[test]
 fn missing_first_segment_is_reported_as_corruption() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(500));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(500));
     send_each(&broker, (0..30).map(value));
     broker.close().unwrap();
     fs::remove_file(store.file(LOG)).unwrap();
-    for open in [Store::open, Store::open_after_kill] {
+    for open in [TestDir::open, TestDir::open_after_kill] {
         let broker: Broker = open(&store);
         let partition = broker.partition(&tp(0)).unwrap();
         assert_eq!((partition.log_start().unwrap(), partition.log_end().unwrap()), (0, 30));
@@ -216,8 +216,8 @@ fn missing_first_segment_is_reported_as_corruption() {
 
 #[test]
 fn committed_offset_past_log_end_is_kept_after_clean_close() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 1000.into())]).unwrap();
     broker.close().unwrap();
     let broker = store.open();
@@ -226,8 +226,8 @@ fn committed_offset_past_log_end_is_kept_after_clean_close() {
 
 #[test]
 fn clients_of_closed_broker_cannot_affect_reopened_directory() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut old = consumer(&broker, "g");
     old.subscribe(&["t"]).unwrap();
     let old_producer = producer(&broker);

@@ -6,14 +6,14 @@ use std::time::Duration;
 use thalweg::{ErrorKind, OffsetSpec, OnCorruption, ProducerConfig, ProducerRecord};
 
 use crate::recovery::open::segments;
-use crate::support::{Store, consumer, fast, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, send_each, tp};
 
 const LOG: &str = "00000000000000000000.log";
 
 /// Creates a cleanly closed log of 30 single-record batches in several segments.
-pub(super) fn store(on_corruption: OnCorruption) -> Store {
-    let store = Store::new();
-    let config = fast().retention(None).internal_segment_bytes(1000).index_interval_bytes(100);
+pub(super) fn store(on_corruption: OnCorruption) -> TestDir {
+    let store = TestDir::new();
+    let config = no_fsync().retention(None).internal_segment_bytes(1000).index_interval_bytes(100);
     let broker = store.open_with_topic(1, config.on_corruption(on_corruption));
     let producer = broker.producer(ProducerConfig::new()).unwrap();
     for number in 0..30 {
@@ -104,8 +104,8 @@ fn timestamp_lookup_never_returns_corrupt_base_offset() {
 
 #[test]
 fn lowered_last_offset_delta_hides_no_record() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(400));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(400));
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
     for number in 0..40 {
         let _ack = producer.send(ProducerRecord::new("t", "twenty bytes of text").partition(0)).unwrap();

@@ -10,9 +10,9 @@ use crate::recovery::open::segments;
 use crate::support::*;
 
 /// A way to damage a file, with its description.
-type Spoil = (&'static str, fn(&Path));
+type FileDamage = (&'static str, fn(&Path));
 
-const SPOIL: [Spoil; 4] = [
+const DAMAGES: [FileDamage; 4] = [
     ("a flipped bit", |path| {
         let mut content = fs::read(path).unwrap();
         let middle = content.len() / 2;
@@ -28,13 +28,13 @@ const SPOIL: [Spoil; 4] = [
 #[test]
 fn deleted_records_stay_deleted_when_checkpoint_is_damaged() {
     for is_clean in [true, false] {
-        for (what, spoil) in SPOIL {
-            let store = Store::new();
-            let broker = store.open_with_topic(1, fast());
+        for (what, damage) in DAMAGES {
+            let store = TestDir::new();
+            let broker = store.open_with_topic(1, no_fsync());
             send_each(&broker, (0..20_u8).map(|value| [value]));
             broker.partition(&tp(0)).unwrap().delete_records(7).unwrap();
             broker.close().unwrap();
-            spoil(&store.file("thalweg-checkpoint"));
+            damage(&store.file("thalweg-checkpoint"));
             assert!(!verify(store.dir.path()).unwrap().findings.is_empty(), "{what}");
             let reader = open_read_only(store.dir.path()).unwrap();
             assert_eq!(reader.partition(&tp(0)).unwrap().log_start().unwrap(), 7, "{what}");
@@ -60,8 +60,8 @@ fn deleted_records_stay_deleted_when_checkpoint_is_damaged() {
 /// Earlier releases wrote no second copy.
 #[test]
 fn damaged_checkpoint_without_copy_is_reported() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..20_u8).map(|value| [value]));
     broker.partition(&tp(0)).unwrap().delete_records(7).unwrap();
     broker.close().unwrap();
@@ -72,7 +72,7 @@ fn damaged_checkpoint_without_copy_is_reported() {
     assert_eq!(fs::read(&copy).unwrap(), fs::read(&file).unwrap(), "open should recreate the copy");
     broker.close().unwrap();
     fs::remove_file(&copy).unwrap();
-    SPOIL[0].1(&file);
+    DAMAGES[0].1(&file);
     let broker = store.open();
     assert!(broker.recovery().to_string().contains("deleted records may be back"), "{}", broker.recovery());
     assert_eq!(all_values(&broker).len(), 20);
@@ -81,15 +81,15 @@ fn damaged_checkpoint_without_copy_is_reported() {
 /// Defends D8.
 #[test]
 fn damaged_topic_file_is_restored_from_copy() {
-    for (what, spoil) in &SPOIL[..3] {
-        let store = Store::new();
-        let broker = store.open_with_topic(2, fast());
+    for (what, damage) in &DAMAGES[..3] {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(2, no_fsync());
         send_each(&broker, ["x"]);
-        let topic = broker.alter_topic("t", fast().max_message_bytes(54_321)).unwrap();
+        let topic = broker.alter_topic("t", no_fsync().max_message_bytes(54_321)).unwrap();
         broker.close().unwrap();
         let file = store.dir.path().join("t.topic");
         let whole = fs::read(&file).unwrap();
-        spoil(&file);
+        damage(&file);
         assert_eq!(verify(store.dir.path()).unwrap().findings.len(), 1, "{what}");
         let broker = store.open();
         assert!(broker.recovery().to_string().contains("t.topic: "), "{what}: {}", broker.recovery());
@@ -105,28 +105,28 @@ fn damaged_topic_file_is_restored_from_copy() {
 
 #[test]
 fn interrupted_deletion_completes_despite_damaged_topic_file() {
-    let store = Store::new();
-    store.open_with_topic(1, fast()).close().unwrap();
-    store.set_state("deleting");
+    let store = TestDir::new();
+    store.open_with_topic(1, no_fsync()).close().unwrap();
+    store.set_topic_state("deleting");
     let file = store.dir.path().join("t.topic");
     fs::copy(&file, store.file("thalweg-topic.copy")).unwrap();
-    SPOIL[0].1(&file);
+    DAMAGES[0].1(&file);
     let broker = store.open();
     let error = broker.topic("t").unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{error}");
-    assert!(store.names_of_topic().is_empty(), "{:?}", store.names_of_topic());
+    assert!(store.topic_entries().is_empty(), "{:?}", store.topic_entries());
 }
 
 /// The characters in the suffixes of files that exist only to reserve an inode.
 const SPARE: [char; 11] = ['.', '0', '1', '2', '3', '4', '5', '6', '7', '8', '9'];
 
 /// Returns all metadata files under `dir`. Excludes segments, indexes, and files whose contents do not matter.
-fn small_files(dir: &Path) -> Vec<PathBuf> {
+fn metadata_files(dir: &Path) -> Vec<PathBuf> {
     let others = [".log", "index", ".lock", ".kafka_cleanshutdown", ".reserve"];
     let mut files = Vec::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
-            files.extend(small_files(&path));
+            files.extend(metadata_files(&path));
         } else if !others.iter().any(|ending| path.to_string_lossy().trim_end_matches(SPARE).ends_with(ending)) {
             files.push(path);
         }
@@ -136,17 +136,17 @@ fn small_files(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn every_damaged_metadata_file_is_reported_without_data_loss() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..20_u8).map(|value| [value]));
     broker.partition(&tp(0)).unwrap().delete_records(7).unwrap();
     broker.close().unwrap();
-    let files = small_files(store.dir.path());
+    let files = metadata_files(store.dir.path());
     assert_eq!(files.len(), 10, "{files:?}");
     for file in files {
         let whole = fs::read(&file).unwrap();
-        for spoil in [|len| vec![0; len], |_| Vec::new(), |len| b"0\n1\n\xff\n".repeat(len)] {
-            fs::write(&file, spoil(whole.len())).unwrap();
+        for damage in [|len| vec![0; len], |_| Vec::new(), |len| b"0\n1\n\xff\n".repeat(len)] {
+            fs::write(&file, damage(whole.len())).unwrap();
             let broker = store.open();
             let text = broker.recovery().to_string();
             assert!(text.contains(&format!("\n  {}: ", file.display())), "{file:?}: {text}");
@@ -165,8 +165,8 @@ fn every_damaged_metadata_file_is_reported_without_data_loss() {
 
 #[test]
 fn all_zero_segment_is_reported_as_zeros() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(1000));
     send_each(&broker, (0..50_u8).map(|value| [value; 40]));
     broker.close().unwrap();
     let last = segments(&store).pop().unwrap();
@@ -188,8 +188,8 @@ fn all_zero_segment_is_reported_as_zeros() {
 /// Releases that predate the copy do not update it.
 #[test]
 fn stale_topic_file_copy_hides_no_partition() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     broker.close().unwrap();
     let copy = store.file("thalweg-topic.copy");
     let old = fs::read(&copy).unwrap();
@@ -198,7 +198,7 @@ fn stale_topic_file_copy_hides_no_partition() {
     producer(&broker).send(thalweg::ProducerRecord::new("t", "there").partition(3)).unwrap().wait().unwrap();
     broker.close().unwrap();
     fs::write(copy, old).unwrap();
-    SPOIL[0].1(&store.dir.path().join("t.topic"));
+    DAMAGES[0].1(&store.dir.path().join("t.topic"));
     let broker = store.open();
     assert_eq!(broker.topic("t").unwrap().partitions(), 4);
     assert_eq!(broker.partition(&tp(3)).unwrap().log_end().unwrap(), 1);
@@ -207,10 +207,10 @@ fn stale_topic_file_copy_hides_no_partition() {
 /// The file is valid, and its cleanup policy would delete records.
 #[test]
 fn topic_file_of_another_topic_is_not_trusted() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     send_each(&broker, ["a"]);
-    broker.create_topic("other", 1, fast().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
+    broker.create_topic("other", 1, no_fsync().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
     broker.close().unwrap();
     fs::copy(store.dir.path().join("other.topic"), store.dir.path().join("t.topic")).unwrap();
     let broker = store.open();

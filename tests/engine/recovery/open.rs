@@ -6,11 +6,11 @@ use std::thread;
 
 use thalweg::{Broker, Error, ErrorKind, ProducerRecord, TopicConfig, TopicPartition};
 
-use crate::support::{Store, all_values, fast, open, overwrite, producer, send_each, tp};
+use crate::support::{TestDir, all_values, no_fsync, open, overwrite, producer, send_each, tp};
 
 const LOG: &str = "00000000000000000000.log";
 
-impl Store {
+impl TestDir {
     /// Opens the directory without its clean-shutdown marker, as after a killed process.
     pub(crate) fn open_after_kill(&self) -> Broker {
         let _ = fs::remove_file(self.dir.path().join(".kafka_cleanshutdown"));
@@ -20,7 +20,7 @@ impl Store {
 
 #[test]
 fn open_creates_directory_and_its_parents() {
-    let store = Store::new();
+    let store = TestDir::new();
     let path = store.dir.path().join("a/b/c");
     let broker = open(&path).unwrap();
     assert!(broker.recovery().created && broker.recovery().clean);
@@ -32,8 +32,8 @@ fn open_creates_directory_and_its_parents() {
 /// The threads share the broker through an `Arc`, like the handlers of a web service, so none of them can call `close`.
 #[test]
 fn shutdown_closes_shared_broker_for_all_threads() {
-    let store = Store::new();
-    let broker = Arc::new(store.open_with_topic(1, fast()));
+    let store = TestDir::new();
+    let broker = Arc::new(store.open_with_topic(1, no_fsync()));
     let users: Vec<_> = (0..3)
         .map(|user| {
             let (broker, producer) = (Arc::clone(&broker), producer(&broker));
@@ -42,7 +42,7 @@ fn shutdown_closes_shared_broker_for_all_threads() {
                 loop {
                     number += 1;
                     let change = match (user, number % 4) {
-                        (0, 0) => broker.create_topic(&format!("more-{number}"), 1, fast()).map(drop),
+                        (0, 0) => broker.create_topic(&format!("more-{number}"), 1, no_fsync()).map(drop),
                         (1, 0) => broker.compact_now().map(drop),
                         (2, 0) => broker.enforce_retention().map(drop),
                         _ => Ok(()),
@@ -76,7 +76,7 @@ fn shutdown_closes_shared_broker_for_all_threads() {
 
 #[test]
 fn open_rejects_empty_invalid_and_non_directory_paths() {
-    let store = Store::new();
+    let store = TestDir::new();
     let error = open("").unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
     let file = store.dir.path().join("file");
@@ -96,7 +96,7 @@ fn open_rejects_empty_invalid_and_non_directory_paths() {
 fn open_rejects_unwritable_directory() {
     use std::os::unix::fs::PermissionsExt;
 
-    let store = Store::new();
+    let store = TestDir::new();
     let path = store.dir.path().join("read-only");
     fs::create_dir(&path).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o555)).unwrap();
@@ -111,7 +111,7 @@ fn open_rejects_unwritable_directory() {
 /// Defends D18.
 #[test]
 fn second_open_fails_with_pid_of_lock_holder() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let error = open(store.dir.path()).unwrap_err();
     let expected = ErrorKind::DirectoryLocked { directory: store.dir.path().into(), pid: Some(std::process::id()) };
@@ -123,7 +123,7 @@ fn second_open_fails_with_pid_of_lock_holder() {
 
 #[test]
 fn open_rejects_foreign_directory_without_modifying_it() {
-    let store = Store::new();
+    let store = TestDir::new();
     fs::write(store.dir.path().join("holiday.jpg"), "x").unwrap();
     let error = open(store.dir.path()).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::NotADataDirectory { found, .. } if found == "holiday.jpg"), "{error}");
@@ -133,7 +133,7 @@ fn open_rejects_foreign_directory_without_modifying_it() {
 /// Defends D14.
 #[test]
 fn interrupted_first_open_is_treated_as_new_directory() {
-    let store = Store::new();
+    let store = TestDir::new();
     fs::write(store.dir.path().join(".lock"), "4711\n").unwrap();
     fs::write(store.dir.path().join("thalweg.tmp"), "versi").unwrap();
     assert!(store.open().recovery().created);
@@ -142,9 +142,9 @@ fn interrupted_first_open_is_treated_as_new_directory() {
 /// Defends D13.
 #[test]
 fn open_after_clean_close_scans_nothing() {
-    let store = Store::new();
+    let store = TestDir::new();
     for round in 0..3 {
-        let broker = if round == 0 { store.open_with_topic(2, fast()) } else { store.open() };
+        let broker = if round == 0 { store.open_with_topic(2, no_fsync()) } else { store.open() };
         assert_eq!(broker.recovery().scanned_bytes(), 0, "round {round}");
         assert!(broker.recovery().clean);
         assert_eq!(send_each(&broker, ["a", "b"]), [2 * round, 2 * round + 1]);
@@ -155,8 +155,8 @@ fn open_after_clean_close_scans_nothing() {
 
 #[test]
 fn dropping_broker_closes_it_cleanly() {
-    let store = Store::new();
-    send_each(&store.open_with_topic(1, fast()), ["a"]);
+    let store = TestDir::new();
+    send_each(&store.open_with_topic(1, no_fsync()), ["a"]);
     let broker = store.open();
     assert!(broker.recovery().clean);
     assert_eq!(all_values(&broker), [b"a"]);
@@ -164,8 +164,8 @@ fn dropping_broker_closes_it_cleanly() {
 
 #[test]
 fn unclean_shutdown_scans_log_and_resumes_appends() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(500));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(500));
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
     broker.close().unwrap();
@@ -181,8 +181,8 @@ fn unclean_shutdown_scans_log_and_resumes_appends() {
 /// Defends D6 and D15.
 #[test]
 fn torn_tail_of_any_length_is_truncated_and_reported() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["first", "second"]);
     let whole = broker.partition(&tp(0)).unwrap().size().unwrap();
     broker.close().unwrap();
@@ -209,9 +209,9 @@ fn torn_tail_of_any_length_is_truncated_and_reported() {
 
 #[test]
 fn zero_tail_is_dropped_and_garbage_tail_is_quarantined() {
-    for (tail, is_room) in [(vec![0; 10_000], true), (vec![0xab; 10_000], false)] {
-        let store = Store::new();
-        let broker = store.open_with_topic(1, fast());
+    for (tail, is_preallocated) in [(vec![0; 10_000], true), (vec![0xab; 10_000], false)] {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
         send_each(&broker, ["first"]);
         broker.close().unwrap();
         let mut content = fs::read(store.file(LOG)).unwrap();
@@ -220,7 +220,7 @@ fn zero_tail_is_dropped_and_garbage_tail_is_quarantined() {
         fs::write(store.file(LOG), &content).unwrap();
         let broker = store.open_after_kill();
         let cut = broker.recovery().partitions[0].cut.clone();
-        assert_eq!(cut.is_none(), is_room);
+        assert_eq!(cut.is_none(), is_preallocated);
         if let Some(cut) = cut {
             assert_eq!((cut.file_pos, cut.bytes), (len as u64, tail.len() as u64));
             assert_eq!(cut.kept_in.iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>(), [tail]);
@@ -231,7 +231,7 @@ fn zero_tail_is_dropped_and_garbage_tail_is_quarantined() {
 }
 
 /// Returns the segment paths of partition `t-0`, oldest first.
-pub(crate) fn segments(store: &Store) -> Vec<std::path::PathBuf> {
+pub(crate) fn segments(store: &TestDir) -> Vec<std::path::PathBuf> {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     let mut logs: Vec<_> =
         entries.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect();
@@ -240,9 +240,9 @@ pub(crate) fn segments(store: &Store) -> Vec<std::path::PathBuf> {
 }
 
 /// Creates a log of 50 records in several segments, with its initial checkpoint, as a power cut could leave it.
-pub(crate) fn with_first_checkpoint() -> Store {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
+pub(crate) fn with_first_checkpoint() -> TestDir {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(1000));
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
     broker.close().unwrap();
@@ -253,7 +253,7 @@ pub(crate) fn with_first_checkpoint() -> Store {
 
 /// Opens a torn log and asserts that it accepts appends after the truncation, and that these survive another kill.
 /// `kept` is the expected number of quarantine files.
-fn goes_on_after_a_cut(store: &Store, kept: usize) -> thalweg::Cut {
+fn assert_recovers_by_truncation(store: &TestDir, kept: usize) -> thalweg::Cut {
     let broker = store.open_after_kill();
     let cut = broker.recovery().partitions[0].cut.clone().unwrap();
     let end = cut.log_end;
@@ -278,10 +278,10 @@ fn torn_sealed_segment_truncates_all_later_segments() {
     let content = fs::read(&logs[1]).unwrap();
     fs::write(&logs[1], &content[..content.len() - 1]).unwrap();
     fs::write(logs.last().unwrap(), []).unwrap(); // the roll created the file, but no data reached the disk
-    let behind: u64 = logs[2..].iter().map(|path| fs::metadata(path).unwrap().len()).sum();
-    let cut = goes_on_after_a_cut(&store, logs.len() - 3);
+    let later_bytes: u64 = logs[2..].iter().map(|path| fs::metadata(path).unwrap().len()).sum();
+    let cut = assert_recovers_by_truncation(&store, logs.len() - 3);
     assert_eq!(cut.file, logs[1]);
-    assert!(cut.bytes > behind);
+    assert!(cut.bytes > later_bytes);
 }
 
 /// Defends D6.
@@ -292,7 +292,7 @@ fn short_segment_truncates_log_instead_of_leaving_gap() {
     let content = fs::read(&logs[1]).unwrap();
     let batch = 12 + u32::from_be_bytes(content[8..12].try_into().unwrap()) as usize;
     fs::write(&logs[1], &content[..2 * batch]).unwrap(); // two whole batches of several
-    let cut = goes_on_after_a_cut(&store, logs.len() - 2);
+    let cut = assert_recovers_by_truncation(&store, logs.len() - 2);
     assert!(cut.reason.contains("next segment"), "{cut}");
 }
 
@@ -314,8 +314,8 @@ fn corrupt_batch_length_is_quarantined_not_discarded_as_torn() {
 
 #[test]
 fn second_recovery_does_not_overwrite_quarantine_file() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["first"]);
     broker.close().unwrap();
     let len = fs::metadata(store.file(LOG)).unwrap().len();
@@ -342,7 +342,7 @@ fn interrupted_recovery_resumes_on_next_open() {
     // The power failed after recovery had quarantined the last segment.
     let last = logs.last().unwrap();
     fs::rename(last, last.with_extension("log.corrupt")).unwrap();
-    goes_on_after_a_cut(&store, logs.len() - 3);
+    assert_recovers_by_truncation(&store, logs.len() - 3);
 }
 
 #[test]
@@ -358,7 +358,7 @@ fn log_without_checkpoint_keeps_records_after_offset_gap() {
         } else {
             fs::remove_file(store.file("thalweg-checkpoint")).unwrap();
         }
-        for open in [Store::open, Store::open_after_kill, Store::open_after_kill] {
+        for open in [TestDir::open, TestDir::open_after_kill, TestDir::open_after_kill] {
             let broker = open(&store);
             assert_eq!((broker.recovery().failed.len(), broker.recovery().cut_bytes()), (0, 0));
             assert!(segments(&store).len() >= logs.len() - 1);
@@ -389,8 +389,8 @@ fn corrupt_log_without_checkpoint_is_left_unchanged() {
 #[test]
 fn short_or_missing_sealed_segment_fails_on_read() {
     for missing in [false, true] {
-        let store = Store::new();
-        let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(1000));
         send_each(&broker, (0..50u8).map(|value| [value; 40]));
         broker.close().unwrap();
         let logs = segments(&store);
@@ -431,8 +431,8 @@ fn error_reason(error: &Error) -> String {
 
 #[test]
 fn corrupt_offset_index_entry_is_not_trusted() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().index_interval_bytes(0).internal_segment_bytes(4000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().index_interval_bytes(0).internal_segment_bytes(4000));
     send_each(&broker, (0..100u8).map(|value| [value; 40]));
     broker.close().unwrap();
     let path = store.file("00000000000000000000.index");
@@ -457,8 +457,8 @@ fn corrupt_offset_index_entry_is_not_trusted() {
 
 #[test]
 fn log_shorter_than_its_checkpoint_rejects_appends() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(1000));
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
     broker.close().unwrap();
     let logs = segments(&store);
@@ -466,7 +466,7 @@ fn log_shorter_than_its_checkpoint_rejects_appends() {
         logs.iter().rev().take(remove).for_each(|path| {
             let _ = fs::remove_file(path);
         });
-        for open in [Store::open, Store::open_after_kill] {
+        for open in [TestDir::open, TestDir::open_after_kill] {
             let broker = open(&store);
             assert!(!broker.recovery().is_whole(), "{}", broker.recovery());
             let partition = broker.partition(&tp(0)).unwrap();
@@ -481,8 +481,8 @@ fn log_shorter_than_its_checkpoint_rejects_appends() {
 
 #[test]
 fn short_log_after_clean_close_is_reported_as_corrupt() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["first", "second"]);
     broker.close().unwrap();
     let content = fs::read(store.file(LOG)).unwrap();
@@ -502,8 +502,8 @@ fn short_log_after_clean_close_is_reported_as_corrupt() {
 /// Defends D16.
 #[test]
 fn corrupt_partition_leaves_other_partitions_writable() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     send_each(&broker, ["first", "second"]);
     let producer = producer(&broker);
     let other = ProducerRecord::new("t", "other").partition(1);
@@ -524,8 +524,8 @@ fn corrupt_partition_leaves_other_partitions_writable() {
 
 #[test]
 fn missing_partition_directory_fails_only_that_partition() {
-    let store = Store::new();
-    store.open_with_topic(2, fast()).close().unwrap();
+    let store = TestDir::new();
+    store.open_with_topic(2, no_fsync()).close().unwrap();
     fs::remove_dir_all(store.dir.path().join("t-0")).unwrap();
     let broker = store.open();
     assert!(broker.partition(&tp(0)).unwrap().log_end().is_err());
@@ -535,8 +535,8 @@ fn missing_partition_directory_fails_only_that_partition() {
 
 #[test]
 fn missing_or_corrupt_index_files_lose_no_records() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().index_interval_bytes(0).internal_segment_bytes(2000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().index_interval_bytes(0).internal_segment_bytes(2000));
     send_each(&broker, (0..100u8).map(|value| [value; 40]));
     let expected = all_values(&broker);
     broker.close().unwrap();
@@ -550,7 +550,7 @@ fn missing_or_corrupt_index_files_lose_no_records() {
                 Some(content) => fs::write(path, content).unwrap(),
             }
         }
-        for open in [Store::open, Store::open_after_kill] {
+        for open in [TestDir::open, TestDir::open_after_kill] {
             let broker = open(&store);
             assert_eq!(all_values(&broker), expected);
             let partition = broker.partition(&tp(0)).unwrap();
@@ -565,7 +565,7 @@ fn missing_or_corrupt_index_files_lose_no_records() {
 
 #[test]
 fn logs_without_topic_file_are_adopted() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(2, TopicConfig::new());
     send_each(&broker, ["a"]);
     let id = broker.topic("t").unwrap().id();
@@ -582,7 +582,7 @@ fn logs_without_topic_file_are_adopted() {
 
 #[test]
 fn unknown_files_and_directories_are_left_alone() {
-    let store = Store::new();
+    let store = TestDir::new();
     store.open_with_topic(1, TopicConfig::new()).close().unwrap();
     fs::write(store.dir.path().join("notes.txt"), "mine").unwrap();
     fs::create_dir(store.dir.path().join("photos-2")).unwrap();
@@ -597,8 +597,8 @@ fn unknown_files_and_directories_are_left_alone() {
 
 #[test]
 fn corrupt_batch_in_sealed_segment_leaves_later_batches_readable() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(1000));
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
     broker.close().unwrap();
     overwrite(&store.file(LOG), 80, &[0xff]);

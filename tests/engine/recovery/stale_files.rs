@@ -8,18 +8,18 @@ use thalweg::fetch::OffsetSpec;
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{BrokerConfig, CleanupPolicy, ProducerRecord, TopicConfig};
 
-use crate::support::{Store, all_values, fast, producer, send_each, tp};
+use crate::support::{TestDir, all_values, no_fsync, producer, send_each, tp};
 
 const CHECKPOINTS: [&str; 2] = ["thalweg-checkpoint", "thalweg-checkpoint.copy"];
 
-fn first_file(store: &Store, suffix: &str) -> PathBuf {
+fn first_file(store: &TestDir, suffix: &str) -> PathBuf {
     store.file(&format!("{:020}.{suffix}", 0))
 }
 
 /// Appends to a compacted topic, compacts it and closes. Returns the values that are left.
-fn append_and_compact(store: &Store, unique_key: &str) -> Vec<Vec<u8>> {
+fn append_and_compact(store: &TestDir, unique_key: &str) -> Vec<Vec<u8>> {
     let broker = store.open();
-    let _ = broker.create_topic("t", 1, fast().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(1000));
+    let _ = broker.create_topic("t", 1, no_fsync().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(1000));
     let producer = producer(&broker);
     for key in [unique_key].into_iter().chain(["common"; 40]) {
         producer.send(ProducerRecord::new("t", key).key(key)).unwrap().wait().unwrap();
@@ -33,7 +33,7 @@ fn append_and_compact(store: &Store, unique_key: &str) -> Vec<Vec<u8>> {
 #[test]
 fn stale_leftover_does_not_replace_a_newer_segment() {
     for suffix in ["log.swap", "log.cleaned", "log.deleted"] {
-        let store = Store::new();
+        let store = TestDir::new();
         append_and_compact(&store, "first");
         let stale = fs::read(first_file(&store, "log")).unwrap();
         let expected = append_and_compact(&store, "second");
@@ -46,7 +46,7 @@ fn stale_leftover_does_not_replace_a_newer_segment() {
 #[test]
 fn only_copy_of_a_segment_is_kept_and_reported() {
     for suffix in ["log.cleaned", "log.deleted"] {
-        let store = Store::new();
+        let store = TestDir::new();
         let expected = append_and_compact(&store, "first");
         fs::rename(first_file(&store, "log"), first_file(&store, suffix)).unwrap();
         let findings = thalweg::verify(store.dir.path()).unwrap().to_string();
@@ -62,7 +62,7 @@ fn only_copy_of_a_segment_is_kept_and_reported() {
 
 #[test]
 fn only_copy_of_a_partition_is_kept_and_reported() {
-    let store = Store::new();
+    let store = TestDir::new();
     append_and_compact(&store, "first");
     let renamed = store.dir.path().join(format!("t-0.{}-delete", "a".repeat(32)));
     fs::rename(store.dir.path().join("t-0"), &renamed).unwrap();
@@ -72,12 +72,12 @@ fn only_copy_of_a_partition_is_kept_and_reported() {
 
 #[test]
 fn temporary_name_linked_to_a_live_file_does_not_destroy_it() {
-    let store = Store::new();
-    store.open_with_topic(1, fast()).close().unwrap();
+    let store = TestDir::new();
+    store.open_with_topic(1, no_fsync()).close().unwrap();
     let topic_file = store.dir.path().join("t.topic");
     let before = fs::read(&topic_file).unwrap();
     fs::hard_link(&topic_file, store.dir.path().join("thalweg.tmp")).unwrap();
-    store.open().create_topic("other", 1, fast()).unwrap();
+    store.open().create_topic("other", 1, no_fsync()).unwrap();
     assert_eq!(fs::read(&topic_file).unwrap(), before);
 }
 
@@ -85,8 +85,8 @@ fn temporary_name_linked_to_a_live_file_does_not_destroy_it() {
 fn time_index_with_lost_entries_hides_no_record() {
     const ENTRY_LEN: usize = 12;
     for kept in [0, 1] {
-        let store = Store::new();
-        let broker = store.open_with_topic(1, fast().retention(None));
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync().retention(None));
         let producer = producer(&broker);
         for offset in 0..100 {
             let time = if offset == 30 { 9000 } else { 1000 + offset };
@@ -111,9 +111,9 @@ fn without_owner(text: &str) -> String {
 }
 
 /// Creates a closed log of 20 records with `value_len` bytes each, which starts at `log_start`.
-fn log_from(log_start: i64, value_len: usize, has_owner: bool) -> Store {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+fn log_from(log_start: i64, value_len: usize, has_owner: bool) -> TestDir {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..20).map(|value| vec![value; value_len]));
     broker.partition(&tp(0)).unwrap().delete_records(log_start).unwrap();
     broker.close().unwrap();
@@ -172,11 +172,12 @@ fn interrupted_creation_of_a_dead_letter_topic_is_never_adopted() {
     let queue = broker.queue("jobs").unwrap();
     queue.push("job").unwrap().wait().unwrap();
     let job = queue.take(Duration::ZERO).unwrap().unwrap();
-    let began = disk.operations();
+    let first_operation = disk.operations();
     job.reject("invalid").wait().unwrap();
     Background::of(&broker).run_timers();
     let expected: TopicConfig = broker.topic("dlq.jobs").unwrap().config().clone();
-    for (at, survival) in (began..=disk.operations()).flat_map(|at| [(at, Survival::Nothing), (at, Survival::Entries)])
+    for (at, survival) in
+        (first_operation..=disk.operations()).flat_map(|at| [(at, Survival::Nothing), (at, Survival::Entries)])
     {
         let after = tempfile::tempdir().unwrap();
         disk.cut(&Cut { at, survival, seed: 0 }).write(&data, after.path()).unwrap();

@@ -5,8 +5,8 @@ use std::time::Duration;
 use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
 use thalweg::{Broker, ReadOnlyBroker};
 
-use super::{HOUR_MS, Random, World, config, now, schedule, turn, values};
-use crate::support::{HOUR, Store, fast, tp};
+use super::{HOUR_MS, Random, ScheduleFixture, config, now, run_due_timers, schedule, values};
+use crate::support::{HOUR, TestDir, no_fsync, tp};
 
 fn backlog(broker: &Broker) -> i64 {
     broker.share_group("t").unwrap().partitions[0].backlog.unwrap()
@@ -17,7 +17,7 @@ fn backlog(broker: &Broker) -> i64 {
 #[test]
 fn backlog_counts_each_due_job_once() {
     for seed in 0..4 {
-        let (mut random, mut world, mut jobs) = (Random(seed), World::new(1, fast()), Vec::new());
+        let (mut random, mut world, mut jobs) = (Random(seed), ScheduleFixture::new(1, no_fsync()), Vec::new());
         drop(world.broker().queue("t").unwrap());
         for step in 0..120 {
             let span = [2000, HOUR_MS, 3 * HOUR_MS, 400 * HOUR_MS][random.below(4) as usize] as u64;
@@ -34,7 +34,7 @@ fn backlog_counts_each_due_job_once() {
                 }
                 6 | 7 => world.disk.clock().advance(Duration::from_millis(random.below(span))),
                 8 => {
-                    world.end(false);
+                    world.stop(false);
                     world.broker = Some(world.disk.open_broker(world.store.dir.path(), config()).unwrap());
                 }
                 _ => (0..random.below(5)).for_each(|_| super::Background::of(world.broker()).run_timers()),
@@ -48,7 +48,7 @@ fn backlog_counts_each_due_job_once() {
 #[test]
 fn backlog_counts_due_jobs_that_a_full_disk_holds_back() {
     const ENOSPC: i32 = 28;
-    let world = World::new(1, fast());
+    let world = ScheduleFixture::new(1, no_fsync());
     let (_queue, start) = (world.broker().queue("t").unwrap(), now(&world.disk));
     for hours in [1, 5, 9] {
         schedule(world.broker(), "v", start + hours * HOUR_MS);
@@ -64,7 +64,7 @@ fn backlog_counts_due_jobs_that_a_full_disk_holds_back() {
 
 #[test]
 fn read_only_broker_counts_and_lists_overdue_jobs() {
-    let mut world = World::new(1, fast());
+    let mut world = ScheduleFixture::new(1, no_fsync());
     let real_now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
     world.disk.clock().set_wall_clock(real_now - 5 * HOUR_MS - now(&world.disk));
     drop(world.broker().queue("t").unwrap());
@@ -73,8 +73,8 @@ fn read_only_broker_counts_and_lists_overdue_jobs() {
         schedule(world.broker(), value, start + hours * HOUR_MS);
     }
     assert!(world.broker().cancel_scheduled(schedule(world.broker(), "cancelled", start + HOUR_MS)).unwrap());
-    turn(world.broker());
-    world.end(false);
+    run_due_timers(world.broker());
+    world.stop(false);
     let reader = ReadOnlyBroker::open(world.store.dir.path()).unwrap();
     assert_eq!(reader.share_group("t").unwrap().partitions[0].backlog, Some(3));
     let listed = |max| -> Vec<_> {
@@ -88,13 +88,13 @@ fn read_only_broker_counts_and_lists_overdue_jobs() {
 #[test]
 fn recreated_topic_receives_only_its_own_scheduled_records() {
     for is_reopened in [false, true] {
-        let mut world = World::new(1, fast());
+        let mut world = ScheduleFixture::new(1, no_fsync());
         let times = [1000, 2 * HOUR_MS, 300 * HOUR_MS].map(|delay| now(&world.disk) + delay);
         for at in times.iter() {
             _ = schedule(world.broker(), "old", *at);
         }
         world.broker().delete_topic("t").unwrap();
-        world.broker().create_topic("t", 1, fast()).unwrap();
+        world.broker().create_topic("t", 1, no_fsync()).unwrap();
         for at in times.iter() {
             _ = schedule(world.broker(), "new", *at);
         }
@@ -117,26 +117,26 @@ fn recreated_topic_receives_only_its_own_scheduled_records() {
 #[test]
 fn power_cut_during_topic_deletion_leaks_no_record_to_recreated_topic() {
     use thalweg::simulation::{Cut, Survival};
-    let world = World::new(1, fast());
+    let world = ScheduleFixture::new(1, no_fsync());
     schedule(world.broker(), "old", now(&world.disk) + HOUR_MS);
     let before = world.disk.operations();
     world.broker().delete_topic("t").unwrap();
     for at in before..=world.disk.operations() {
-        let (store, disk) = (Store::new(), SimulatedDisk::new());
+        let (store, disk) = (TestDir::new(), SimulatedDisk::new());
         let after = store.dir.path().join("after");
         let cut = Cut { at, survival: Survival::Nothing, seed: 0 };
         world.disk.cut(&cut).write(world.store.dir.path(), &after).unwrap();
         let broker = disk.open_broker(after, config()).unwrap();
-        let is_recreated = broker.create_topic("t", 1, fast()).is_ok();
+        let is_recreated = broker.create_topic("t", 1, no_fsync()).is_ok();
         disk.clock().advance(2 * HOUR);
-        turn(&broker);
+        run_due_timers(&broker);
         assert_eq!(values(&broker).len(), usize::from(!is_recreated), "cut at {at}");
     }
 }
 
 #[test]
 fn longest_delays_saturate_and_survive_restarts() {
-    let mut world = World::new(1, fast());
+    let mut world = ScheduleFixture::new(1, no_fsync());
     let queue = world.broker().queue("t").unwrap();
     let acks = [queue.push_after(Duration::MAX, "never"), queue.push_at(i64::MAX - 1, "never")];
     let ids = acks.map(|ack| ack.unwrap().wait().unwrap());
@@ -151,12 +151,12 @@ fn longest_delays_saturate_and_survive_restarts() {
 
 #[test]
 fn store_full_of_scheduled_jobs_can_be_drained() {
-    let (disk, store) = (SimulatedDisk::new(), Store::new());
+    let (disk, store) = (SimulatedDisk::new(), TestDir::new());
     let broker = disk.open_broker(store.dir.path(), config().store_max_bytes(Some(50_000))).unwrap();
     let queue = broker.queue("t").unwrap();
     let pushed = (0..100).map_while(|_| queue.push_after(HOUR, [7; 1000]).ok().map(|ack| ack.wait().unwrap())).count();
     assert!((10..100).contains(&pushed), "{pushed}");
     disk.clock().advance(HOUR);
-    turn(&broker);
+    run_due_timers(&broker);
     assert_eq!(std::iter::from_fn(|| queue.take(Duration::ZERO).unwrap().map(|job| job.accept())).count(), pushed);
 }

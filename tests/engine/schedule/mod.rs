@@ -15,9 +15,9 @@ use thalweg::{
 };
 
 use crate::read_mode;
-use crate::support::{HOUR, Store, all_values, consumer, eventually, fast, open, producer, tp};
+use crate::support::{HOUR, TestDir, all_values, consumer, eventually, no_fsync, open, producer, tp};
 
-const INTERNAL: &str = "__schedule";
+const SCHEDULE_TOPIC: &str = "__schedule";
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -29,7 +29,7 @@ fn config() -> BrokerConfig {
 }
 
 /// Runs the timers often enough to finish all work that is due.
-fn turn(broker: &Broker) {
+fn run_due_timers(broker: &Broker) {
     for _ in 0..60 {
         Background::of(broker).run_timers();
     }
@@ -65,26 +65,26 @@ fn values(broker: &Broker) -> Vec<String> {
 
 /// Returns the number of entries ever written to the schedule, and the number that remain.
 fn entries(broker: &Broker) -> (Offset, Offset) {
-    let slots = (0..256).map(|number| broker.partition(&TopicPartition::new(INTERNAL, number)).unwrap());
+    let slots = (0..256).map(|number| broker.partition(&TopicPartition::new(SCHEDULE_TOPIC, number)).unwrap());
     let ends = slots.map(|slot| (slot.log_end().unwrap(), slot.log_end().unwrap() - slot.log_start().unwrap()));
     ends.fold((0, 0), |(all, left), (end, here)| (all + end, left + here))
 }
 
 /// A data directory on a simulated disk and clock, with the broker that currently has it open.
-struct World {
+struct ScheduleFixture {
     /// `None` while the directory is closed.
     broker: Option<Broker>,
     disk: SimulatedDisk,
-    store: Store,
+    store: TestDir,
 }
 
-impl World {
+impl ScheduleFixture {
     /// Opens a broker and creates topic `t`.
     fn new(partitions: i32, topic: TopicConfig) -> Self {
-        let (disk, store) = (SimulatedDisk::new(), Store::new());
+        let (disk, store) = (SimulatedDisk::new(), TestDir::new());
         let broker = disk.open_broker(store.dir.path(), config()).unwrap();
         broker.create_topic("t", partitions, topic).unwrap();
-        World { broker: Some(broker), disk, store }
+        ScheduleFixture { broker: Some(broker), disk, store }
     }
 
     fn broker(&self) -> &Broker {
@@ -93,31 +93,31 @@ impl World {
 
     fn advance(&self, time: Duration) {
         self.disk.clock().advance(time);
-        turn(self.broker());
+        run_due_timers(self.broker());
     }
 
     /// Kills or closes the broker.
-    fn end(&mut self, is_killed: bool) {
+    fn stop(&mut self, is_killed: bool) {
         let broker = self.broker.take().unwrap();
         if is_killed { self.disk.kill_broker(broker) } else { broker.close().unwrap() }
     }
 
     /// Stops the broker, advances the clock by `after`, and opens the directory again.
     fn reopen(&mut self, is_killed: bool, after: Duration) {
-        self.end(is_killed);
+        self.stop(is_killed);
         self.disk.clock().advance(after);
         self.open();
     }
 
     fn open(&mut self) {
         self.broker = Some(self.disk.open_broker(self.store.dir.path(), config()).unwrap());
-        turn(self.broker());
+        run_due_timers(self.broker());
     }
 }
 
 #[test]
 fn scheduled_record_is_delivered_exactly_when_due() {
-    let world = World::new(1, TopicConfig::new());
+    let world = ScheduleFixture::new(1, TopicConfig::new());
     let at = now(&world.disk) + 2000;
     schedule(world.broker(), "v", at);
     world.advance(Duration::from_millis(1900));
@@ -133,7 +133,7 @@ fn scheduled_record_is_delivered_exactly_when_due() {
 
 #[test]
 fn background_thread_delivers_scheduled_record_on_system_clock() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let at = clock() + 100;
@@ -157,7 +157,7 @@ fn background_thread_delivers_scheduled_record_on_system_clock() {
 
 #[test]
 fn schedule_ack_can_be_awaited() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let ack = producer(&broker).schedule(ProducerRecord::new("t", "v"), 4_000_000_000_000).unwrap();
     let id = ack.id();
@@ -166,7 +166,7 @@ fn schedule_ack_can_be_awaited() {
 
 /// Flips a bit in a slot's segment, if that exists.
 fn damage(dir: &Path, slot: i64, at: usize) {
-    let path = dir.join(format!("{INTERNAL}-{slot}/00000000000000000000.log"));
+    let path = dir.join(format!("{SCHEDULE_TOPIC}-{slot}/00000000000000000000.log"));
     let Ok(mut content) = fs::read(&path) else { return };
     content[at] ^= 1;
     fs::write(path, content).unwrap();
@@ -176,10 +176,10 @@ fn damage(dir: &Path, slot: i64, at: usize) {
 /// ten million records.
 #[test]
 fn open_reads_only_current_hour_of_schedule() {
-    let asked = std::env::var("THALWEG_SCHEDULED").ok();
-    let count: i64 = asked.as_ref().map_or(2000, |count| count.parse().unwrap());
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let requested = std::env::var("THALWEG_SCHEDULED").ok();
+    let count: i64 = requested.as_ref().map_or(2000, |count| count.parse().unwrap());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let (all, start, value) = (producer(&broker), clock(), [7; 1000]);
     for number in 0..count {
@@ -205,20 +205,20 @@ fn open_reads_only_current_hour_of_schedule() {
     let (elapsed, grown) = (broker.recovery().elapsed, anonymous() - before);
     println!("{count} records: {elapsed:?} to open, {grown} KiB more");
     assert_eq!(broker.stats().schedule.unreadable, 0);
-    assert!(asked.is_none() || (elapsed < Duration::from_millis(100) && grown < 20_000));
+    assert!(requested.is_none() || (elapsed < Duration::from_millis(100) && grown < 20_000));
 }
 
 #[test]
 fn corrupt_schedule_entry_loses_only_that_record() {
     // Corrupt the first record, or the checksum of the second.
-    for (place, left) in [(FIRST_VALUE, ["second", "third"]), (111, ["first", "third"])] {
-        let mut world = World::new(1, fast());
+    for (position, left) in [(FIRST_VALUE, ["second", "third"]), (111, ["first", "third"])] {
+        let mut world = ScheduleFixture::new(1, no_fsync());
         let at = now(&world.disk) + 2 * HOUR_MS;
         for value in ["first", "second", "third"] {
             schedule(world.broker(), value, at);
         }
-        world.end(false);
-        damage(world.store.dir.path(), at / HOUR_MS % 256, place);
+        world.stop(false);
+        damage(world.store.dir.path(), at / HOUR_MS % 256, position);
         world.open();
         world.advance(2 * HOUR);
         assert_eq!(values(world.broker()), left);
@@ -230,7 +230,7 @@ fn corrupt_schedule_entry_loses_only_that_record() {
 
 #[test]
 fn record_due_in_300_hours_is_written_three_times() {
-    let world = World::new(1, fast());
+    let world = ScheduleFixture::new(1, no_fsync());
     let at = now(&world.disk) + 300 * HOUR_MS;
     schedule(world.broker(), "v", at);
     for hour in 0..300 {
@@ -247,7 +247,7 @@ fn record_due_in_300_hours_is_written_three_times() {
 #[test]
 fn records_due_while_closed_are_delivered_once_on_open() {
     for (hours, closed_for) in [(1, 2), (1, 200), (250, 300), (30, 1000), (700, 5000)] {
-        let mut world = World::new(1, fast());
+        let mut world = ScheduleFixture::new(1, no_fsync());
         let start = now(&world.disk);
         schedule(world.broker(), "second", start + hours * HOUR_MS + 5);
         schedule(world.broker(), "first", start + hours * HOUR_MS);
@@ -264,7 +264,7 @@ fn records_due_while_closed_are_delivered_once_on_open() {
 #[test]
 fn scheduled_record_can_be_cancelled_until_due() {
     for (hours, moved_for) in [(0, 0), (0, 1), (3, 0), (3, 2), (300, 0), (300, 290), (600, 299), (600, 599)] {
-        let mut world = World::new(1, fast());
+        let mut world = ScheduleFixture::new(1, no_fsync());
         let at = now(&world.disk) + hours * HOUR_MS + 3_000_000;
         let id = schedule(world.broker(), "cancelled", at);
         let other = schedule(world.broker(), "v", at);
@@ -293,7 +293,7 @@ fn scheduled_record_can_be_cancelled_until_due() {
 #[test]
 fn delivered_record_cannot_be_cancelled_after_clock_is_set_back() {
     for (hours, back_ms) in [(0, 10_000), (0, 2 * HOUR_MS), (2, 3 * HOUR_MS)] {
-        let world = World::new(1, fast());
+        let world = ScheduleFixture::new(1, no_fsync());
         let at = now(&world.disk) + 1000;
         let sent = schedule(world.broker(), "v", at);
         world.advance(Duration::from_secs(2) + hours * HOUR);
@@ -310,7 +310,7 @@ fn delivered_record_cannot_be_cancelled_after_clock_is_set_back() {
 
 #[test]
 fn cancel_of_unknown_id_returns_false() {
-    let world = World::new(1, fast());
+    let world = ScheduleFixture::new(1, no_fsync());
     let cancel = |text: &str| world.broker().cancel_scheduled(text.parse().unwrap()).unwrap();
     assert!(!cancel("4000000000000-3-5"), "nothing has been scheduled yet");
     let id = schedule(world.broker(), "v", 4_000_000_000_000);
@@ -346,14 +346,14 @@ fn crash_during_delivery_duplicates_at_most_1000_records() {
     const COUNT: usize = 3500;
     let mut repeated = BTreeSet::new();
     for steps in 0..9 {
-        let mut world = World::new(1, fast());
+        let mut world = ScheduleFixture::new(1, no_fsync());
         let (producer, at) = (producer(world.broker()), now(&world.disk) + 1000);
         for number in 0..COUNT {
             let record = number.to_string();
             producer.schedule(ProducerRecord::new("t", &record), at + number as i64 % 7).unwrap().detach();
         }
         drop(producer);
-        turn(world.broker());
+        run_due_timers(world.broker());
         world.disk.clock().advance(Duration::from_secs(2));
         for _ in 0..steps {
             Background::of(world.broker()).run_timers();
@@ -373,7 +373,7 @@ fn crash_during_delivery_duplicates_at_most_1000_records() {
 #[test]
 fn power_cut_loses_no_scheduled_record() {
     const COUNT: usize = 1500;
-    let world = World::new(1, TopicConfig::new());
+    let world = ScheduleFixture::new(1, TopicConfig::new());
     let (producer, at) = (producer(world.broker()), now(&world.disk) + HOUR_MS);
     for number in 0..COUNT {
         let (value, due) = (number.to_string(), at + number as i64 * 11 % 40);
@@ -381,7 +381,7 @@ fn power_cut_loses_no_scheduled_record() {
     }
     schedule(world.broker(), "later", at + 256 * HOUR_MS);
     Background::of(world.broker()).flush();
-    turn(world.broker());
+    run_due_timers(world.broker());
     let before = world.disk.operations();
     world.advance(HOUR + Duration::from_secs(1));
     world.advance(HOUR);
@@ -391,17 +391,17 @@ fn power_cut_loses_no_scheduled_record() {
     let step = operations.div_ceil(12);
     for (seed, at) in (before..=before + operations).step_by(step).enumerate() {
         for survival in [Survival::Nothing, Survival::Everything] {
-            let store = Store::new();
+            let store = TestDir::new();
             let cut = Cut { at, survival, seed: seed as u64 };
             world.disk.cut(&cut).write(world.store.dir.path(), store.dir.path().join("after")).unwrap();
             let disk = SimulatedDisk::new();
             disk.clock().set_wall_clock(now(&world.disk) - now(&disk));
             let broker = disk.open_broker(store.dir.path().join("after"), config()).unwrap();
-            turn(&broker);
+            run_due_timers(&broker);
             let twice = assert_all_sent(&values(&broker), COUNT);
             assert!(twice <= 1000, "{twice} at {at}");
             disk.clock().advance(256 * HOUR);
-            turn(&broker);
+            run_due_timers(&broker);
             let later = values(&broker).iter().filter(|value| *value == "later").count();
             assert!((1..=2).contains(&later), "{later} at {at}");
         }
@@ -410,7 +410,7 @@ fn power_cut_loses_no_scheduled_record() {
 
 #[test]
 fn due_time_follows_wall_clock() {
-    let world = World::new(1, fast());
+    let world = ScheduleFixture::new(1, no_fsync());
     schedule(world.broker(), "v", now(&world.disk) + 10_000);
     world.disk.clock().set_wall_clock(-HOUR_MS);
     world.advance(HOUR + Duration::from_secs(9));
@@ -426,7 +426,7 @@ fn due_time_follows_wall_clock() {
 #[test]
 fn schedule_recovers_after_clock_was_wrong_by_years() {
     for years in [1, -1, 50] {
-        let mut world = World::new(1, fast());
+        let mut world = ScheduleFixture::new(1, no_fsync());
         let day = 24 * HOUR_MS;
         world.disk.clock().set_wall_clock(years * 365 * day);
         let then = now(&world.disk);
@@ -451,7 +451,7 @@ fn schedule_recovers_after_clock_was_wrong_by_years() {
 
 #[test]
 fn scheduled_record_keeps_key_value_headers_and_partition() {
-    let world = World::new(10, fast());
+    let world = ScheduleFixture::new(10, no_fsync());
     let at = now(&world.disk) + 300 * HOUR_MS;
     let producer = producer(world.broker());
     let full = ProducerRecord::new("t", "v").key("user-1").header("a", Some("1")).header("a", None::<&str>);
@@ -475,7 +475,7 @@ fn scheduled_record_keeps_key_value_headers_and_partition() {
 
 #[test]
 fn keyless_scheduled_records_spread_over_partitions() {
-    let world = World::new(4, fast());
+    let world = ScheduleFixture::new(4, no_fsync());
     let start = now(&world.disk);
     for minute in 0..20 {
         schedule(world.broker(), "v", start + minute * 60_000);
@@ -488,14 +488,14 @@ fn keyless_scheduled_records_spread_over_partitions() {
 #[test]
 fn custom_partitioner_runs_at_schedule_time() {
     #[derive(Debug)]
-    struct Last;
-    impl thalweg::producer::Partitioner for Last {
+    struct LastPartition;
+    impl thalweg::producer::Partitioner for LastPartition {
         fn partition(&self, _: &ProducerRecord<'_>, partitions: i32) -> i32 {
             partitions - 1
         }
     }
-    let world = World::new(4, fast());
-    let producer = world.broker().producer(ProducerConfig::new().partitioner(Last)).unwrap();
+    let world = ScheduleFixture::new(4, no_fsync());
+    let producer = world.broker().producer(ProducerConfig::new().partitioner(LastPartition)).unwrap();
     producer.schedule(ProducerRecord::new("t", "v").key("k"), now(&world.disk) + 1000).unwrap().detach();
     world.broker().create_partitions("t", 6).unwrap();
     world.advance(Duration::from_secs(1));
@@ -504,63 +504,63 @@ fn custom_partitioner_runs_at_schedule_time() {
 
 #[test]
 fn undeliverable_record_is_rejected_at_schedule_time() {
-    let world = World::new(2, fast().max_message_bytes(1000));
+    let world = ScheduleFixture::new(2, no_fsync().max_message_bytes(1000));
     let broker = world.broker();
-    broker.create_topic("compacted", 1, fast().cleanup_policy(CleanupPolicy::Compact)).unwrap();
-    let packing =
-        fast().max_message_bytes(1000).compression_type(thalweg::config::TopicCompression::Codec(Compression::Lz4));
-    broker.create_topic("packed", 1, packing).unwrap();
+    broker.create_topic("compacted", 1, no_fsync().cleanup_policy(CleanupPolicy::Compact)).unwrap();
+    let compressed =
+        no_fsync().max_message_bytes(1000).compression_type(thalweg::config::TopicCompression::Codec(Compression::Lz4));
+    broker.create_topic("packed", 1, compressed).unwrap();
     let producer = producer(broker);
-    let refused = |record: ProducerRecord<'_>, at| producer.schedule(record, at).unwrap_err();
+    let schedule_error = |record: ProducerRecord<'_>, at| producer.schedule(record, at).unwrap_err();
     let record = || ProducerRecord::new("t", "v");
     let is_illegal = |error: thalweg::Error| matches!(error.kind(), ErrorKind::IllegalArgument { .. });
-    assert!(is_illegal(refused(record(), -1)));
-    assert!(is_illegal(refused(record().partition(-1), 5)));
-    assert!(is_illegal(refused(record().header("__schedule.topic", Some("u")), 5)));
-    assert!(is_illegal(refused(record().header("__schedule.", None::<&str>), 5)));
+    assert!(is_illegal(schedule_error(record(), -1)));
+    assert!(is_illegal(schedule_error(record().partition(-1), 5)));
+    assert!(is_illegal(schedule_error(record().header("__schedule.topic", Some("u")), 5)));
+    assert!(is_illegal(schedule_error(record().header("__schedule.", None::<&str>), 5)));
     assert!(matches!(
-        refused(record().partition(2), 5).kind(),
+        schedule_error(record().partition(2), 5).kind(),
         ErrorKind::UnknownTopicOrPartition { partition: Some(2), .. }
     ));
     assert!(matches!(
-        refused(ProducerRecord::new("u", "v"), 5).kind(),
+        schedule_error(ProducerRecord::new("u", "v"), 5).kind(),
         ErrorKind::UnknownTopicOrPartition { partition: None, .. }
     ));
-    for internal in [INTERNAL, "__consumer_offsets"] {
-        assert!(matches!(refused(ProducerRecord::new(internal, "v"), 5).kind(), ErrorKind::InvalidTopic { .. }));
+    for internal in [SCHEDULE_TOPIC, "__consumer_offsets"] {
+        assert!(matches!(schedule_error(ProducerRecord::new(internal, "v"), 5).kind(), ErrorKind::InvalidTopic { .. }));
     }
-    assert!(matches!(refused(ProducerRecord::new("compacted", "v"), 5).kind(), ErrorKind::InvalidRecord { .. }));
+    assert!(matches!(schedule_error(ProducerRecord::new("compacted", "v"), 5).kind(), ErrorKind::InvalidRecord { .. }));
     let (zeros, noise) =
         (vec![0; 5000], (0..5000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect::<Vec<_>>());
     assert!(matches!(
-        refused(ProducerRecord::new("t", &zeros), 5).kind(),
+        schedule_error(ProducerRecord::new("t", &zeros), 5).kind(),
         ErrorKind::RecordTooLarge { limit: 1000, .. }
     ));
     assert!(matches!(
-        refused(ProducerRecord::new("packed", &noise), 5).kind(),
+        schedule_error(ProducerRecord::new("packed", &noise), 5).kind(),
         ErrorKind::RecordTooLarge { limit: 1000, .. }
     ));
-    assert!(broker.topic(INTERNAL).is_err(), "rejected records must not create the schedule topic");
+    assert!(broker.topic(SCHEDULE_TOPIC).is_err(), "rejected records must not create the schedule topic");
     producer.schedule(ProducerRecord::new("packed", &zeros), 5).unwrap().detach();
     producer.schedule(ProducerRecord::new("packed", &zeros), 5).unwrap().detach();
-    turn(broker);
+    run_due_timers(broker);
     assert_eq!(broker.stats().schedule.sent, 2);
 }
 
 #[test]
 fn records_that_changed_topic_rejects_are_counted_as_lost() {
-    let world = World::new(1, fast());
+    let world = ScheduleFixture::new(1, no_fsync());
     let (broker, at) = (world.broker(), now(&world.disk) + 1000);
     for topic in ["gone", "compacted", "short"] {
-        broker.create_topic(topic, 1, fast()).unwrap();
+        broker.create_topic(topic, 1, no_fsync()).unwrap();
         let record = ProducerRecord::new(topic, "a value that is long enough to be too long");
         producer(broker).schedule(record, at).unwrap().detach();
     }
     schedule(broker, "v", at);
     producer(broker).schedule(ProducerRecord::new("short", "fits"), at).unwrap().detach();
     broker.delete_topic("gone").unwrap();
-    broker.alter_topic("compacted", fast().cleanup_policy(CleanupPolicy::Compact)).unwrap();
-    broker.alter_topic("short", fast().max_message_bytes(90)).unwrap();
+    broker.alter_topic("compacted", no_fsync().cleanup_policy(CleanupPolicy::Compact)).unwrap();
+    broker.alter_topic("short", no_fsync().max_message_bytes(90)).unwrap();
     world.advance(Duration::from_secs(1));
     assert_eq!(values(broker), ["v"]);
     assert_eq!(broker.partition(&TopicPartition::new("short", 0)).unwrap().log_end().unwrap(), 1);
@@ -572,12 +572,12 @@ fn records_that_changed_topic_rejects_are_counted_as_lost() {
 #[test]
 fn full_disk_delays_due_records_in_order_and_rejects_new_ones() {
     const ENOSPC: i32 = 28;
-    let world = World::new(1, TopicConfig::new());
+    let world = ScheduleFixture::new(1, TopicConfig::new());
     let (broker, at) = (world.broker(), now(&world.disk) + 1000);
     for number in 0..30 {
         schedule(broker, &format!("{number:02}"), at + number);
     }
-    turn(broker);
+    run_due_timers(broker);
     world.disk.fail(Fault::of(OperationKind::Write).errno(ENOSPC).for_ever());
     let error = producer(broker).schedule(ProducerRecord::new("t", "more"), at).map(|ack| ack.wait()).unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::StorageFull);
@@ -594,27 +594,27 @@ fn full_disk_delays_due_records_in_order_and_rejects_new_ones() {
 
 #[test]
 fn store_limit_applies_to_scheduled_records() {
-    let (disk, store) = (SimulatedDisk::new(), Store::new());
+    let (disk, store) = (SimulatedDisk::new(), TestDir::new());
     let broker = &disk.open_broker(store.dir.path(), config().store_max_bytes(Some(20_000))).unwrap();
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     let producer = producer(broker);
     let (value, at) = ([7; 1000], now(&disk) + 1000);
     let error = (0..30).find_map(|_| producer.schedule(ProducerRecord::new("t", &value), at).err()).unwrap();
     assert!(matches!(error.kind(), ErrorKind::StoreFull { .. }), "{error}");
     disk.clock().advance(Duration::from_secs(2));
-    turn(broker);
+    run_due_timers(broker);
     assert!(all_values(broker).is_empty(), "the store has no space for the due records");
 }
 
 /// A failed sync makes the partition read-only until the next open.
 #[test]
 fn records_for_failed_partition_wait_until_it_recovers() {
-    let mut world = World::new(2, TopicConfig::new());
+    let mut world = ScheduleFixture::new(2, TopicConfig::new());
     let at = now(&world.disk) + 1000;
     let producer_of_both = producer(world.broker());
     producer_of_both.schedule(ProducerRecord::new("t", "one").partition(1), at).unwrap().wait().unwrap();
     producer_of_both.schedule(ProducerRecord::new("t", "zero").partition(0), at).unwrap().wait().unwrap();
-    turn(world.broker());
+    run_due_timers(world.broker());
     producer_of_both.send(ProducerRecord::new("t", "first").partition(0)).unwrap().wait().unwrap();
     world.disk.fail(Fault::of(OperationKind::Sync));
     let error = producer_of_both.send(ProducerRecord::new("t", "lost").partition(0)).unwrap().wait().unwrap_err();
@@ -634,7 +634,7 @@ fn records_for_failed_partition_wait_until_it_recovers() {
 #[test]
 fn failed_schedule_slot_does_not_block_other_slots() {
     for is_reopened in [false, true] {
-        let mut world = World::new(1, fast());
+        let mut world = ScheduleFixture::new(1, no_fsync());
         let at = now(&world.disk) + HOUR_MS;
         for (value, at) in [("a", at), ("later", at + 256 * HOUR_MS), ("b", at + HOUR_MS), ("c", at + 257 * HOUR_MS)] {
             schedule(world.broker(), value, at);
@@ -663,8 +663,8 @@ fn failed_schedule_slot_does_not_block_other_slots() {
 #[test]
 fn backup_contains_every_scheduled_record() {
     const COUNT: usize = 3000;
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let (producer, start) = (producer(&broker), clock());
     let scheduled = (0..COUNT).map(|number| {
@@ -675,7 +675,7 @@ fn backup_contains_every_scheduled_record() {
     for ack in scheduled {
         ack.wait().unwrap();
     }
-    let copies = Store::new();
+    let copies = TestDir::new();
     for copy in 0..5 {
         broker.checkpoint(copies.dir.path().join(copy.to_string())).unwrap();
     }
@@ -692,8 +692,8 @@ fn backup_contains_every_scheduled_record() {
 /// cancelled.
 #[test]
 fn successfully_cancelled_record_is_never_delivered() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let work = |worker: i64| {
         let (producer, mut kept) = (producer(&broker), Vec::new());
@@ -724,17 +724,17 @@ fn successfully_cancelled_record_is_never_delivered() {
 
 #[test]
 fn unused_schedule_causes_no_io() {
-    let world = World::new(1, fast());
+    let world = ScheduleFixture::new(1, no_fsync());
     let operations = world.disk.operations();
     world.advance(300 * HOUR);
     assert_eq!(world.disk.operations(), operations);
-    assert!(world.broker().topic(INTERNAL).is_err() && world.broker().groups().is_empty());
+    assert!(world.broker().topic(SCHEDULE_TOPIC).is_err() && world.broker().groups().is_empty());
 }
 
 /// Hours end while threads schedule and cancel records for them.
 #[test]
 fn concurrent_scheduling_across_hour_boundaries_delivers_each_record_once() {
-    let world = World::new(1, fast());
+    let world = ScheduleFixture::new(1, no_fsync());
     let (broker, disk) = (world.broker(), &world.disk);
     let work = |worker: u64| {
         let (producer, mut random, mut kept) = (producer(broker), Random(worker), Vec::new());
@@ -791,7 +791,7 @@ fn random_operations_deliver_exactly_the_due_records() {
 
 fn random_schedule(seed: u64, sets_clock: bool) {
     let mut random = Random(seed);
-    let mut world = World::new(1, fast());
+    let mut world = ScheduleFixture::new(1, no_fsync());
     let mut due = BTreeMap::new();
     let (mut kills, mut number, mut seen) = (0, 0, 0);
     for _ in 0..50 {
@@ -806,12 +806,12 @@ fn random_schedule(seed: u64, sets_clock: bool) {
                 let Some((value, (at, id))) = due.iter().nth(random.below(due.len().max(1) as u64) as usize) else {
                     continue;
                 };
-                let (value, at, is_there) = (value.clone(), *at, values(world.broker()).contains(value));
-                if sets_clock && is_there {
+                let (value, at, is_delivered) = (value.clone(), *at, values(world.broker()).contains(value));
+                if sets_clock && is_delivered {
                     continue; // after the clock was set back, its due time may be in the future again
                 }
                 let is_cancelled = world.broker().cancel_scheduled(*id).unwrap();
-                assert!(!(is_cancelled && is_there), "seed {seed}");
+                assert!(!(is_cancelled && is_delivered), "seed {seed}");
                 assert!(
                     is_cancelled || at <= now(&world.disk),
                     "seed {seed}: {value} could not be cancelled before it was due"
@@ -834,16 +834,16 @@ fn random_schedule(seed: u64, sets_clock: bool) {
             }
         }
         for _ in 0..10 {
-            turn(world.broker());
+            run_due_timers(world.broker());
         }
         let (found, now) = (records(world.broker()), now(&world.disk));
         let is_due = |(_, (at, _)): &(&String, &(i64, ScheduledId))| *at <= now - 1000;
         let expected: BTreeSet<_> = due.iter().filter(is_due).map(|(value, _)| value.clone()).collect();
-        let there: BTreeSet<_> = found.iter().map(|(_, value)| value.clone()).collect();
-        assert!(expected.is_subset(&there), "seed {seed}: missing {:?}", expected.difference(&there));
+        let delivered: BTreeSet<_> = found.iter().map(|(_, value)| value.clone()).collect();
+        assert!(expected.is_subset(&delivered), "seed {seed}: missing {:?}", expected.difference(&delivered));
         let is_right = |(at, value): &(i64, String)| *at <= now && due.get(value).is_some_and(|(due, _)| due == at);
         assert!(found[seen..].iter().all(is_right), "seed {seed}: {:?}", &found[seen..]);
-        assert!(kills > 0 || found.len() == there.len(), "seed {seed}: records were duplicated without a kill");
+        assert!(kills > 0 || found.len() == delivered.len(), "seed {seed}: records were duplicated without a kill");
         seen = found.len();
     }
 }

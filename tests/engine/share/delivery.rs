@@ -16,7 +16,7 @@ use thalweg::{
     TopicPartition,
 };
 
-use crate::support::Store;
+use crate::support::TestDir;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
@@ -58,14 +58,14 @@ pub(crate) fn take(jobs: &Deliveries) -> Delivery {
 }
 
 /// A data directory on a simulated disk and clock, which brokers can open repeatedly.
-pub(crate) struct Simulated {
+pub(crate) struct SimulatedDir {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) disk: SimulatedDisk,
 }
 
-impl Simulated {
+impl SimulatedDir {
     pub(crate) fn new() -> Self {
-        Simulated { dir: tempfile::tempdir().unwrap(), disk: SimulatedDisk::new() }
+        SimulatedDir { dir: tempfile::tempdir().unwrap(), disk: SimulatedDisk::new() }
     }
 
     pub(crate) fn open(&self) -> Broker {
@@ -77,7 +77,7 @@ impl Simulated {
     }
 
     /// Advances the clock in steps of 100 ms, so that timers fire on time.
-    pub(crate) fn pass(&self, broker: &Broker, time: Duration) {
+    pub(crate) fn advance(&self, broker: &Broker, time: Duration) {
         let step = Duration::from_millis(100);
         let end = self.clock().timestamp() + time.as_millis() as i64;
         while self.clock().timestamp() < end {
@@ -101,7 +101,7 @@ pub(crate) fn dead_letters(broker: &Broker) -> Vec<(BTreeMap<String, String>, Ve
 /// Defends D22.
 #[test]
 fn eight_workers_process_each_record_once() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 10_000);
     let jobs = jobs(&broker, config());
@@ -130,7 +130,7 @@ fn eight_workers_process_each_record_once() {
 
 #[test]
 fn records_accepted_above_start_offset_leave_backlog() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 10);
     let pool = jobs(&broker, config());
@@ -147,18 +147,18 @@ fn records_accepted_above_start_offset_leave_backlog() {
 
 #[test]
 fn retry_backoff_grows_and_survives_restart() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config());
     drop(take(&pool));
-    world.pass(&broker, Duration::from_millis(890));
+    world.advance(&broker, Duration::from_millis(890));
     assert!(pool.try_take().unwrap().is_none(), "the backoff has not elapsed");
-    world.pass(&broker, Duration::from_millis(220));
+    world.advance(&broker, Duration::from_millis(220));
     assert_eq!(take(&pool).delivery_count(), 2); // dropping the delivery fails it again
     let mut wait = 17 * SECOND;
     for count in 3..=4 {
-        world.pass(&broker, wait);
+        world.advance(&broker, wait);
         assert_eq!(take(&pool).delivery_count(), count);
         wait = 5 * wait + 10 * SECOND;
     }
@@ -168,23 +168,23 @@ fn retry_backoff_grows_and_survives_restart() {
     world.clock().advance(100 * SECOND);
     let broker = world.open();
     let pool = jobs(&broker, config());
-    world.pass(&broker, 130 * SECOND);
+    world.advance(&broker, 130 * SECOND);
     assert!(pool.try_take().unwrap().is_none());
-    world.pass(&broker, 52 * SECOND);
+    world.advance(&broker, 52 * SECOND);
     assert_eq!(take(&pool).delivery_count(), 5);
 }
 
 #[test]
 fn postponement_survives_restart_and_clock_change() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let day = 24 * 3600 * SECOND;
-    for (clock_set, waits) in [(0, 2 * day), (-400 * 24 * 3600 * 1000, 3 * day)] {
+    for (clock_jump, waits) in [(0, 2 * day), (-400 * 24 * 3600 * 1000, 3 * day)] {
         let broker = world.open();
         fill(&broker, 1);
         take(&jobs(&broker, config())).postpone(3 * day).wait().unwrap();
         broker.close().unwrap();
         world.clock().advance(day);
-        world.clock().set_wall_clock(clock_set);
+        world.clock().set_wall_clock(clock_jump);
         let broker = world.open();
         let pool = jobs(&broker, config());
         world.clock().advance(waits - SECOND);
@@ -199,7 +199,7 @@ fn postponement_survives_restart_and_clock_change() {
 
 #[test]
 fn handler_panic_fails_record_and_worker_continues() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 3);
     let jobs = jobs(&broker, config().share_retry_backoff(Duration::from_millis(1)));
@@ -219,7 +219,7 @@ fn handler_panic_fails_record_and_worker_continues() {
 
 #[test]
 fn record_is_dead_lettered_at_delivery_count_limit() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 2);
     let pool = jobs(&broker, config());
@@ -230,7 +230,7 @@ fn record_is_dead_lettered_at_delivery_count_limit() {
         if count == 1 {
             take(&pool).accept();
         }
-        world.pass(&broker, SECOND * 11 * (count as u32).pow(4) / 10);
+        world.advance(&broker, SECOND * 11 * (count as u32).pow(4) / 10);
     }
     let letters = dead_letters(&broker);
     let [(headers, value)] = &letters[..] else { panic!("{letters:?}") };
@@ -244,7 +244,7 @@ fn record_is_dead_lettered_at_delivery_count_limit() {
 
 #[test]
 fn rejected_record_is_dead_lettered_and_not_redelivered() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config());
@@ -261,7 +261,7 @@ fn rejected_record_is_dead_lettered_and_not_redelivered() {
 
 #[test]
 fn postpone_does_not_increase_delivery_count() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config());
@@ -277,12 +277,12 @@ fn postpone_does_not_increase_delivery_count() {
 /// Defends D22.
 #[test]
 fn accept_after_lock_expiry_is_rejected() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config().max_poll_interval(SECOND).share_retry_backoff(Duration::ZERO));
     let late = take(&pool);
-    world.pass(&broker, SECOND + Duration::from_millis(1));
+    world.advance(&broker, SECOND + Duration::from_millis(1));
     let second = take(&pool);
     assert_eq!(second.delivery_count(), 2);
     let error = late.accept().wait().unwrap_err();
@@ -294,13 +294,13 @@ fn accept_after_lock_expiry_is_rejected() {
 
 #[test]
 fn renew_extends_acquisition_lock() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config().max_poll_interval(SECOND));
     let job = take(&pool);
     for _ in 0..10 {
-        world.pass(&broker, SECOND / 2);
+        world.advance(&broker, SECOND / 2);
         job.renew().unwrap();
     }
     assert_eq!(state(&broker).in_hand, 1);
@@ -310,7 +310,7 @@ fn renew_extends_acquisition_lock() {
 
 #[test]
 fn slow_record_does_not_block_later_records() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 3000);
     let pool = jobs(&broker, config());
@@ -330,7 +330,7 @@ fn slow_record_does_not_block_later_records() {
 /// Defends D21.
 #[test]
 fn records_acquired_by_killed_process_are_redelivered_immediately() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 8);
     let pool = jobs(&broker, config());
@@ -348,7 +348,7 @@ fn records_acquired_by_killed_process_are_redelivered_immediately() {
 /// The kill is simulated here. The `process_kill` tests use a real one.
 #[test]
 fn poison_record_that_kills_process_is_isolated_and_dead_lettered() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 20);
     drop(jobs(&broker, config()));
@@ -395,7 +395,7 @@ fn poison_record_that_kills_process_is_isolated_and_dead_lettered() {
 
 #[test]
 fn record_that_fails_whole_polls_is_isolated_and_dead_lettered() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 500);
     let explicit = config().share_acknowledgement_mode(AcknowledgementMode::Explicit);
@@ -424,7 +424,7 @@ fn record_that_fails_whole_polls_is_isolated_and_dead_lettered() {
 
 #[test]
 fn broker_close_releases_acquired_records_without_counting_delivery() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 3);
     let pool = jobs(&broker, config());
@@ -442,24 +442,24 @@ fn broker_close_releases_acquired_records_without_counting_delivery() {
 
 #[test]
 fn graceful_close_waits_for_running_jobs() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 100);
     let pool = jobs(&broker, config());
-    let begun = AtomicUsize::new(0);
+    let started = AtomicUsize::new(0);
     let (go, wait) = std::sync::mpsc::channel::<()>();
     let wait = Mutex::new(wait);
     thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
                 pool.work(|_| {
-                    begun.fetch_add(1, Ordering::SeqCst);
+                    started.fetch_add(1, Ordering::SeqCst);
                     let _ = wait.lock().unwrap().recv();
                 })
                 .unwrap()
             });
         }
-        while begun.load(Ordering::SeqCst) < 4 {
+        while started.load(Ordering::SeqCst) < 4 {
             thread::yield_now();
         }
         let closing = scope.spawn(|| pool.close(60 * SECOND).unwrap());
@@ -469,12 +469,12 @@ fn graceful_close_waits_for_running_jobs() {
     });
     assert!(pool.try_take().unwrap().is_none());
     let state = state(&broker);
-    assert_eq!((begun.load(Ordering::SeqCst), state.in_hand), (4, 0));
+    assert_eq!((started.load(Ordering::SeqCst), state.in_hand), (4, 0));
 }
 
 #[test]
 fn close_releases_jobs_that_outlast_grace_period() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 2);
     let pool = jobs(&broker, config());
@@ -488,7 +488,7 @@ fn close_releases_jobs_that_outlast_grace_period() {
 
 #[test]
 fn implicit_acknowledgement_accepts_previous_poll() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     for (polls, expected) in [(1, 0), (2, 2)] {
         let broker = world.open();
         if polls == 1 {
@@ -519,7 +519,7 @@ fn implicit_acknowledgement_accepts_previous_poll() {
 
 #[test]
 fn explicit_acknowledgement_is_required_for_all_records_and_atomic() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 10);
     let explicit = config().share_acknowledgement_mode(AcknowledgementMode::Explicit);
@@ -534,11 +534,11 @@ fn explicit_acknowledgement_is_required_for_all_records_and_atomic() {
     let unknown = member.acknowledge_offset(&partition(), 10, AcknowledgeType::Accept).unwrap_err();
     assert!(unknown.to_string().contains("did not return the record at offset 10 of t-0"), "{unknown}");
     // All locks have expired, so no acknowledgement takes effect.
-    world.pass(&broker, 31 * SECOND);
+    world.advance(&broker, 31 * SECOND);
     let outcome = member.commit_sync().unwrap();
     assert!(matches!(outcome[0].1.as_ref().unwrap_err().kind(), ErrorKind::InvalidRecordState { .. }));
     assert_eq!(state(&broker).backlog, Some(10));
-    world.pass(&broker, 2 * SECOND);
+    world.advance(&broker, 2 * SECOND);
     let records = member.poll(SECOND).unwrap();
     assert!(records.iter().all(|record| record.delivery_count() == Some(2)) && records.len() == 10);
     for record in records.iter() {
@@ -550,7 +550,7 @@ fn explicit_acknowledgement_is_required_for_all_records_and_atomic() {
 
 #[test]
 fn renewed_record_is_returned_by_next_poll() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 3);
     let explicit = config().share_acknowledgement_mode(AcknowledgementMode::Explicit);
@@ -571,7 +571,7 @@ fn renewed_record_is_returned_by_next_poll() {
 /// Defends D21.
 #[test]
 fn deleted_unfinished_records_count_as_lost() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 10);
     let pool = jobs(&broker, config());
@@ -585,7 +585,7 @@ fn deleted_unfinished_records_count_as_lost() {
 
 #[test]
 fn retention_keeps_records_until_they_are_accepted() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
     broker.create_topic("t", 1, topic.internal_segment_bytes(1000)).unwrap();
@@ -611,7 +611,7 @@ fn retention_keeps_records_until_they_are_accepted() {
 
 #[test]
 fn max_waiting_records_blocks_new_deliveries() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 200);
     let pool = jobs(&broker, config().share_partition_max_waiting_records(100));
@@ -629,7 +629,7 @@ fn max_waiting_records_blocks_new_deliveries() {
 
 #[test]
 fn member_with_different_group_settings_is_rejected() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let first = broker.share_consumer(config()).unwrap();
     let error = broker.share_consumer(config().share_delivery_count_limit(7)).unwrap_err();
@@ -641,7 +641,7 @@ fn member_with_different_group_settings_is_rejected() {
 
 #[test]
 fn handler_result_accepts_postpones_or_rejects_record() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 4);
     let pool = jobs(&broker, config().errors_deadletterqueue_topic_name(""));
@@ -666,7 +666,7 @@ fn handler_result_accepts_postpones_or_rejects_record() {
 
 #[test]
 fn system_suspend_does_not_expire_acquisition_lock() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config().max_poll_interval(SECOND));
@@ -674,14 +674,14 @@ fn system_suspend_does_not_expire_acquisition_lock() {
     world.clock().advance(3600 * SECOND); // simulates a system suspend
     Background::of(&broker).run_timers();
     assert_eq!(state(&broker).in_hand, 1);
-    world.pass(&broker, 2 * SECOND);
+    world.advance(&broker, 2 * SECOND);
     assert!(job.accept().wait().is_err(), "the lock should still expire after the resume");
 }
 
 #[test]
 fn share_topic_order_rotates_or_follows_subscription() {
     for (order, expected) in [(ShareTopicOrder::Rotate, "abab"), (ShareTopicOrder::Subscription, "aabb")] {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = store.open();
         let producer = broker.producer(ProducerConfig::new()).unwrap();
         for topic in ["b", "a"] {

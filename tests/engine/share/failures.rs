@@ -11,12 +11,14 @@ use thalweg::{
     ProducerRecord, TopicConfig, TopicPartition,
 };
 
-use crate::share::delivery::{SECOND, Simulated, config, consumer, dead_letters, fill, jobs, partition, state, take};
-use crate::support::{Store, Wakes, ready};
+use crate::share::delivery::{
+    SECOND, SimulatedDir, config, consumer, dead_letters, fill, jobs, partition, state, take,
+};
+use crate::support::{TestDir, WakeCounter, ready};
 
 const ENOSPC: i32 = 28;
 
-fn full() -> Fault {
+fn disk_full() -> Fault {
     Fault::of(OperationKind::Write).errno(ENOSPC).written(0).for_ever()
 }
 
@@ -26,7 +28,7 @@ fn send(broker: &Broker, record: ProducerRecord<'_>) {
 
 #[test]
 fn acknowledgement_that_fails_on_full_disk_can_be_retried() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 10);
     let explicit = config().share_acknowledgement_mode(AcknowledgementMode::Explicit);
@@ -40,7 +42,7 @@ fn acknowledgement_that_fails_on_full_disk_can_be_retried() {
     for record in others {
         member.acknowledge(&record, AcknowledgeType::Accept).unwrap();
     }
-    world.disk.fail(full());
+    world.disk.fail(disk_full());
     let outcome = member.commit_sync().unwrap();
     assert_eq!(outcome[0].1.as_ref().unwrap_err().kind(), &ErrorKind::StorageFull);
     assert_eq!((state(&broker).start, state(&broker).in_hand), (3, 7));
@@ -53,7 +55,7 @@ fn acknowledgement_that_fails_on_full_disk_can_be_retried() {
     fill(&broker, 10);
     let mut member = consumer(&broker, config());
     assert_eq!(member.poll(SECOND).unwrap().len(), 10);
-    world.disk.fail(full());
+    world.disk.fail(disk_full());
     assert_eq!(member.poll(SECOND).unwrap_err().kind(), &ErrorKind::StorageFull);
     assert_eq!(member.poll(SECOND).unwrap_err().kind(), &ErrorKind::StorageFull);
     assert_eq!((state(&broker).start, state(&broker).in_hand), (10, 10));
@@ -66,12 +68,12 @@ fn acknowledgement_that_fails_on_full_disk_can_be_retried() {
     fill(&broker, 1);
     let pool = jobs(&broker, config().max_poll_interval(SECOND).share_retry_backoff(Duration::ZERO));
     let job = take(&pool);
-    world.disk.fail(full());
+    world.disk.fail(disk_full());
     assert_eq!(job.accept().wait().unwrap_err().kind(), &ErrorKind::StorageFull);
-    world.pass(&broker, 2 * SECOND);
+    world.advance(&broker, 2 * SECOND);
     assert_eq!(state(&broker).in_hand, 1);
     world.disk.heal();
-    world.pass(&broker, SECOND);
+    world.advance(&broker, SECOND);
     let job = take(&pool);
     assert_eq!((job.offset(), job.delivery_count()), (20, 2));
     job.accept().wait().unwrap();
@@ -80,25 +82,25 @@ fn acknowledgement_that_fails_on_full_disk_can_be_retried() {
 
 #[test]
 fn lock_expiry_backs_off_while_state_cannot_be_written() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config().max_poll_interval(SECOND));
     let _held = take(&pool);
-    world.disk.fail(full());
+    world.disk.fail(disk_full());
     world.clock().advance(SECOND + Duration::from_millis(1));
     Background::of(&broker).run_timers();
     world.disk.heal();
     Background::of(&broker).run_timers();
     assert_eq!(state(&broker).in_hand, 1, "the timer must back off instead of retrying immediately");
-    world.pass(&broker, Duration::from_millis(200));
+    world.advance(&broker, Duration::from_millis(200));
     assert_eq!((state(&broker).in_hand, state(&broker).waiting), (0, 1));
 }
 
 /// Defends D24.
 #[test]
 fn dead_letter_write_is_retried_until_it_succeeds() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 4);
     broker.create_topic("dlq.g", 1, TopicConfig::new().max_message_bytes(1000)).unwrap();
@@ -108,14 +110,14 @@ fn dead_letter_write_is_retried_until_it_succeeds() {
     first.reject("short").wait().unwrap();
     second.reject("long ".repeat(500)).wait().unwrap(); // the reason alone exceeds max.message.bytes
     take(&pool).accept().wait().unwrap();
-    world.pass(&broker, 60 * SECOND);
-    let troubled = state(&broker);
-    assert_eq!((troubled.start, troubled.dead_letters_under_way, troubled.waiting), (1, 1, 0));
-    assert!(troubled.dead_letter_error.is_some());
+    world.advance(&broker, 60 * SECOND);
+    let blocked = state(&broker);
+    assert_eq!((blocked.start, blocked.dead_letters_under_way, blocked.waiting), (1, 1, 0));
+    assert!(blocked.dead_letter_error.is_some());
     assert_eq!(dead_letters(&broker).len(), 1, "the short dead letter should be written exactly once");
     take(&pool).accept().wait().unwrap(); // other records are still delivered
     broker.alter_topic("dlq.g", TopicConfig::new()).unwrap();
-    world.pass(&broker, SECOND);
+    world.advance(&broker, SECOND);
     let letters = dead_letters(&broker);
     let offsets: Vec<_> = letters.iter().map(|(headers, _)| headers["__dlq.errors.offset"].as_str()).collect();
     assert_eq!(offsets, ["0", "1"]);
@@ -125,7 +127,7 @@ fn dead_letter_write_is_retried_until_it_succeeds() {
 /// Defends D24.
 #[test]
 fn dead_letter_is_not_duplicated_while_share_state_is_unwritable() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 2);
     let pool = jobs(&broker, config());
@@ -141,7 +143,7 @@ fn dead_letter_is_not_duplicated_while_share_state_is_unwritable() {
     let job = take(&pool);
     world.disk.fail_writeback(state_file).unwrap();
     assert!(job.accept().wait().unwrap_err().is_storage());
-    world.pass(&broker, 5 * SECOND);
+    world.advance(&broker, 5 * SECOND);
     assert_eq!((dead_letters(&broker).len(), state(&broker).start), (1, 0));
     fill(&broker, 1);
     assert!(pool.try_take().is_err(), "no record may be delivered if its delivery cannot be recorded");
@@ -149,7 +151,7 @@ fn dead_letter_is_not_duplicated_while_share_state_is_unwritable() {
     world.disk.kill_broker(broker);
     let broker = world.open();
     let _pool = jobs(&broker, config());
-    world.pass(&broker, SECOND);
+    world.advance(&broker, SECOND);
     assert!((1..=2).contains(&dead_letters(&broker).len()));
     assert_eq!(state(&broker).dead_letters_under_way, 0);
 }
@@ -157,7 +159,7 @@ fn dead_letter_is_not_duplicated_while_share_state_is_unwritable() {
 #[test]
 fn locks_and_retries_ignore_wall_clock_jumps() {
     const HOUR_MS: i64 = 3_600_000;
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 2);
     let pool = jobs(&broker, config().max_poll_interval(10 * SECOND));
@@ -165,18 +167,18 @@ fn locks_and_retries_ignore_wall_clock_jumps() {
         let held = take(&pool);
         take(&pool).fail("busy").wait().unwrap();
         world.clock().set_wall_clock(jump);
-        world.pass(&broker, Duration::from_millis(890));
+        world.advance(&broker, Duration::from_millis(890));
         assert!(pool.try_take().unwrap().is_none(), "the backoff has not elapsed");
-        world.pass(&broker, Duration::from_millis(220));
+        world.advance(&broker, Duration::from_millis(220));
         let again = take(&pool);
         assert_eq!(again.delivery_count(), 2);
         again.accept().wait().unwrap();
-        world.pass(&broker, 8 * SECOND);
+        world.advance(&broker, 8 * SECOND);
         assert_eq!(state(&broker).in_hand, 1);
-        world.pass(&broker, SECOND);
+        world.advance(&broker, SECOND);
         assert_eq!(state(&broker).expired, u64::from(jump > 0) + 1);
         assert!(held.accept().wait().is_err());
-        world.pass(&broker, 2 * SECOND);
+        world.advance(&broker, 2 * SECOND);
         take(&pool).accept().wait().unwrap();
         fill(&broker, 2);
     }
@@ -184,19 +186,19 @@ fn locks_and_retries_ignore_wall_clock_jumps() {
 
 #[test]
 fn workers_survive_topic_deletion_and_read_recreated_topic() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 2);
     let pool = jobs(&broker, config());
     let held = take(&pool);
     let mut next = Box::pin(pool.take_async());
-    let wakes = Wakes::new();
+    let wakes = WakeCounter::new();
     drop(ready(wakes.poll(&mut next)).unwrap()); // the second record
     next = Box::pin(pool.take_async());
     assert!(wakes.poll(&mut next).is_pending());
     broker.delete_topic("t").unwrap();
-    let gone = |error: thalweg::Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
-    assert!(gone(held.renew().unwrap_err()) && gone(held.accept().wait().unwrap_err()));
+    let is_unknown_topic = |error: thalweg::Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
+    assert!(is_unknown_topic(held.renew().unwrap_err()) && is_unknown_topic(held.accept().wait().unwrap_err()));
     assert!(wakes.poll(&mut next).is_pending());
     fill(&broker, 1);
     let job = loop {
@@ -212,7 +214,7 @@ fn workers_survive_topic_deletion_and_read_recreated_topic() {
 
 #[test]
 fn deleting_isolated_poison_record_unblocks_others() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let twice = || config().share_delivery_count_limit(2).share_retry_backoff(Duration::ZERO);
     let pool = || {
@@ -242,7 +244,7 @@ fn deleting_isolated_poison_record_unblocks_others() {
 
 #[test]
 fn added_partitions_are_delivered_from_first_record() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 3);
     let latest = config().share_auto_offset_reset(AutoOffsetReset::Latest);
@@ -271,7 +273,7 @@ fn added_partitions_are_delivered_from_first_record() {
 /// A subscribe that fails halfway must not make the retry deliver older records.
 #[test]
 fn latest_reset_holds_after_failed_subscribe() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     broker.create_topic("t", 3, TopicConfig::new()).unwrap();
     for number in 0..3 {
@@ -281,7 +283,7 @@ fn latest_reset_holds_after_failed_subscribe() {
     for writes in 0..8 {
         let config = config().group_id(format!("g{writes}")).share_auto_offset_reset(AutoOffsetReset::Latest);
         let mut member = broker.share_consumer(config).unwrap();
-        world.disk.fail(full().after(writes));
+        world.disk.fail(disk_full().after(writes));
         failed += usize::from(member.subscribe(&["t"]).is_err());
         world.disk.heal();
         member.subscribe(&["t"]).unwrap();
@@ -292,12 +294,12 @@ fn latest_reset_holds_after_failed_subscribe() {
 
 #[test]
 fn task_waiting_for_record_lock_is_woken_by_accept() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 3);
     let pool = jobs(&broker, config().share_partition_max_record_locks(1));
     let held = take(&pool);
-    let (mut next, wakes) = (Box::pin(pool.take_async()), Wakes::new());
+    let (mut next, wakes) = (Box::pin(pool.take_async()), WakeCounter::new());
     assert!(wakes.poll(&mut next).is_pending());
     let before = wakes.count();
     held.accept();
@@ -307,7 +309,7 @@ fn task_waiting_for_record_lock_is_woken_by_accept() {
 
 #[test]
 fn key_ordered_group_can_be_joined_after_records_are_deleted() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
     for number in 0..10_u8 {
@@ -329,7 +331,7 @@ fn key_ordered_group_can_be_joined_after_records_are_deleted() {
 
 #[test]
 fn compacted_record_unblocks_next_record_of_its_key() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     let topic = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(Durability::Os);
     broker.create_topic("t", 1, topic.internal_segment_bytes(1000)).unwrap();
@@ -352,7 +354,7 @@ fn compacted_record_unblocks_next_record_of_its_key() {
 
 #[test]
 fn join_racing_with_group_deletion_is_consistent() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
     drop(jobs(&broker, config()));
@@ -370,7 +372,7 @@ fn join_racing_with_group_deletion_is_consistent() {
 
 #[test]
 fn offset_reset_racing_with_retention_keeps_records() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     let topic = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300);
     broker.create_topic("t", 1, topic.retention(Some(Duration::ZERO)).retention_share_hold(true)).unwrap();
@@ -383,7 +385,7 @@ fn offset_reset_racing_with_retention_keeps_records() {
     world.clock().advance(SECOND);
     thread::scope(|scope| {
         let held = world.disk.hold_syncs();
-        let look = scope.spawn(|| broker.enforce_retention().unwrap());
+        let retention = scope.spawn(|| broker.enforce_retention().unwrap());
         held.wait_for(1);
         let reset =
             scope.spawn(|| broker.reset_share_group_offsets("g", &[partition()], OffsetReset::Earliest).unwrap());
@@ -392,19 +394,19 @@ fn offset_reset_racing_with_retention_keeps_records() {
         }
         drop(held);
         assert_eq!(reset.join().unwrap()[0].1, 0);
-        look.join().unwrap();
+        retention.join().unwrap();
     });
     assert_eq!(take(&jobs(&broker, config())).offset(), 0);
 }
 
 #[test]
 fn dead_letter_in_flight_during_shutdown_is_written_once() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 2);
     let pool = jobs(&broker, config());
     take(&pool).reject("no").wait().unwrap();
-    world.pass(&broker, SECOND);
+    world.advance(&broker, SECOND);
     take(&pool).reject("no").wait().unwrap();
     thread::scope(|scope| {
         let held = world.disk.hold_syncs();
@@ -424,14 +426,14 @@ fn dead_letter_in_flight_during_shutdown_is_written_once() {
     drop((pool, broker));
     let broker = world.open();
     let _pool = jobs(&broker, config());
-    world.pass(&broker, SECOND);
+    world.advance(&broker, SECOND);
     assert_eq!(dead_letters(&broker).len(), 2);
 }
 
 /// The message must name the real cause, and not claim that the process ended.
 #[test]
 fn dead_letter_message_distinguishes_release_from_timeout() {
-    let world = Simulated::new();
+    let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 4);
     let explicit = config().share_acknowledgement_mode(AcknowledgementMode::Explicit).share_delivery_count_limit(1);
@@ -442,7 +444,7 @@ fn dead_letter_message_distinguishes_release_from_timeout() {
     drop(member);
     let mut member = consumer(&broker, config().share_delivery_count_limit(1));
     assert_eq!(member.poll(SECOND).unwrap().len(), 3);
-    world.pass(&broker, 32 * SECOND);
+    world.advance(&broker, 32 * SECOND);
     let messages: Vec<_> = dead_letters(&broker)
         .into_iter()
         .map(|(mut headers, _)| headers.remove("__dlq.errors.message").unwrap())
@@ -453,7 +455,7 @@ fn dead_letter_message_distinguishes_release_from_timeout() {
 
 #[test]
 fn dead_letters_are_written_once_during_concurrent_topic_deletions() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 300);
     let pool = jobs(&broker, config());
@@ -474,7 +476,7 @@ fn dead_letters_are_written_once_during_concurrent_topic_deletions() {
 
 #[test]
 fn poll_can_be_accepted_after_its_first_records_are_deleted() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 10);
     let mut member = consumer(&broker, config());
@@ -489,7 +491,7 @@ fn poll_can_be_accepted_after_its_first_records_are_deleted() {
 
 #[test]
 fn batch_optimized_acquire_returns_one_record_per_key() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     let records = (0..4).map(|_| ProducerRecord::new("t", "v").key("k"));
@@ -503,7 +505,7 @@ fn batch_optimized_acquire_returns_one_record_per_key() {
 
 #[test]
 fn concurrent_close_calls_all_return() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config());
@@ -518,7 +520,7 @@ fn concurrent_close_calls_all_return() {
 #[test]
 fn corrupt_record_is_dead_lettered_and_others_are_delivered() {
     for order in [ShareOrder::None, ShareOrder::Key] {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = store.open();
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
         (0..5_u8).for_each(|number| send(&broker, ProducerRecord::new("t", &[number]).key(&[number])));

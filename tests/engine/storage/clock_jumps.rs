@@ -5,20 +5,20 @@ use std::time::Duration;
 use thalweg::simulation::{Background, SimulatedDisk};
 use thalweg::{Broker, BrokerConfig, CleanupPolicy, FetchOptions, ProducerRecord, TopicPartition};
 
-use crate::support::{Store, consumer, fast, producer, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, producer, send_each, tp};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const HOUR_MS: i64 = 3_600_000;
 
-fn open(disk: &SimulatedDisk, store: &Store) -> Broker {
+fn open(disk: &SimulatedDisk, store: &TestDir) -> Broker {
     disk.open_broker(store.dir.path(), BrokerConfig::new().offsets_retention(5 * 24 * HOUR)).unwrap()
 }
 
 /// Writes a record, a committed offset and a tombstone, each with a retention of five days.
 fn write(broker: &Broker) {
     Background::of(broker).create_offsets_topic(1).unwrap();
-    broker.create_topic("t", 1, fast().retention(Some(5 * 24 * HOUR))).unwrap();
-    let table = fast().cleanup_policy(CleanupPolicy::Compact).delete_retention(5 * 24 * HOUR);
+    broker.create_topic("t", 1, no_fsync().retention(Some(5 * 24 * HOUR))).unwrap();
+    let table = no_fsync().cleanup_policy(CleanupPolicy::Compact).delete_retention(5 * 24 * HOUR);
     broker.create_topic("table", 1, table.internal_segment_bytes(256)).unwrap();
     send_each(broker, ["v"]);
     consumer(broker, "g").commit_sync_offsets(&[(tp(0), 1.into())]).unwrap();
@@ -44,7 +44,7 @@ fn survivors(broker: &Broker) -> [bool; 3] {
 #[test]
 fn everything_expires_despite_nightly_jumps_and_nothing_expires_early() {
     for restarts in [false, true] {
-        let (disk, store) = (SimulatedDisk::new(), Store::new());
+        let (disk, store) = (SimulatedDisk::new(), TestDir::new());
         let mut broker = open(&disk, &store);
         write(&broker);
         for day in 1..=9 {
@@ -63,7 +63,7 @@ fn everything_expires_despite_nightly_jumps_and_nothing_expires_early() {
 
 #[test]
 fn erroneous_clock_jump_between_nightly_ones_restarts_grace_period() {
-    let (disk, store) = (SimulatedDisk::new(), Store::new());
+    let (disk, store) = (SimulatedDisk::new(), TestDir::new());
     let broker = open(&disk, &store);
     write(&broker);
     let years = 10 * 365 * 24 * HOUR_MS;

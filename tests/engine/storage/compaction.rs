@@ -13,10 +13,10 @@ use thalweg::{
     ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
 };
 
-use crate::support::{Simulated, Store, open, open_read_only, overwrite, tp};
+use crate::support::{SimulatedBroker, TestDir, open, open_read_only, overwrite, tp};
 
 /// Returns a configuration that disables background compaction.
-fn by_hand() -> BrokerConfig {
+fn manual_compaction() -> BrokerConfig {
     BrokerConfig::new().log_cleaner_backoff(Duration::MAX)
 }
 
@@ -81,7 +81,7 @@ fn latest(broker: &Broker) -> (BTreeMap<Vec<u8>, Vec<u8>>, usize) {
 
 #[test]
 fn compaction_runs_in_background() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().log_cleaner_backoff(Duration::from_millis(1)));
     broker.create_topic("t", 1, compacted()).unwrap();
     let expected = send(&broker, "t", 1000);
@@ -98,7 +98,7 @@ fn compaction_runs_in_background() {
 
 #[test]
 fn only_logs_above_dirty_ratio_are_compacted_in_background() {
-    let simulated = Simulated::new(by_hand());
+    let simulated = SimulatedBroker::new(manual_compaction());
     let broker = &simulated.broker;
     for (topic, ratio) in [("a", 0.99), ("b", 0.5), ("c", 0.5)] {
         broker.create_topic(topic, 1, compacted().min_cleanable_dirty_ratio(ratio)).unwrap();
@@ -132,7 +132,7 @@ fn only_logs_above_dirty_ratio_are_compacted_in_background() {
 
 #[test]
 fn compaction_honors_min_and_max_compaction_lag() {
-    let simulated = Simulated::new(by_hand());
+    let simulated = SimulatedBroker::new(manual_compaction());
     let broker = &simulated.broker;
     let hour = Duration::from_secs(3600);
     broker.create_topic("t", 1, compacted().min_compaction_lag(hour)).unwrap();
@@ -146,14 +146,14 @@ fn compaction_honors_min_and_max_compaction_lag() {
     Background::of(broker).compact();
     broker.partition(&tp(0)).unwrap();
     assert_eq!(["t", "u"].map(size), before);
-    simulated.pass(2 * hour);
+    simulated.advance(2 * hour);
     Background::of(broker).compact();
     assert!(size("t") < before[0] / 2 && size("u") < before[1] / 2);
 }
 
 #[test]
 fn failed_compaction_is_reported_and_does_not_block_other_logs() {
-    let simulated = Simulated::new(by_hand().log_cleaner_backoff(Duration::from_secs(10)));
+    let simulated = SimulatedBroker::new(manual_compaction().log_cleaner_backoff(Duration::from_secs(10)));
     let broker = &simulated.broker;
     for topic in ["t", "u"] {
         broker.create_topic(topic, 1, compacted()).unwrap();
@@ -162,9 +162,9 @@ fn failed_compaction_is_reported_and_does_not_block_other_logs() {
     Background::of(broker).flush();
     let path = simulated.store.file("00000000000000000000.log");
     let whole = fs::read(&path).unwrap();
-    let mut rotten = whole.clone();
-    rotten[100] ^= 1;
-    fs::write(&path, &rotten).unwrap();
+    let mut corrupt = whole.clone();
+    corrupt[100] ^= 1;
+    fs::write(&path, &corrupt).unwrap();
     Background::of(broker).compact();
     let stats = broker.stats().compaction;
     assert_eq!((stats.runs, stats.failed.len()), (1, 1), "{stats:?}");
@@ -173,7 +173,7 @@ fn failed_compaction_is_reported_and_does_not_block_other_logs() {
     assert!(failed.uncleanable_bytes > 5000 && failed.reason.contains("checksum"), "{failed:?}");
     assert!(broker.stats().to_string().contains("1 partitions that cannot be compacted"));
     assert!(broker.partition(&TopicPartition::new("u", 0)).unwrap().size().unwrap() < 3000);
-    assert_eq!(fs::read(&path).unwrap(), rotten);
+    assert_eq!(fs::read(&path).unwrap(), corrupt);
     let error = broker.compact_now().unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
     assert_eq!(error.file(), Some(path.as_path()));
@@ -182,22 +182,22 @@ fn failed_compaction_is_reported_and_does_not_block_other_logs() {
     fs::write(&path, whole).unwrap();
     Background::of(broker).compact();
     assert_eq!(broker.stats().compaction.failed.len(), 1);
-    simulated.pass(Duration::from_secs(3600));
+    simulated.advance(Duration::from_secs(3600));
     Background::of(broker).compact();
     assert!(broker.stats().compaction.failed.is_empty());
 }
 
 #[test]
 fn compaction_failure_is_cleared_when_topic_is_deleted() {
-    let simulated = Simulated::new(by_hand());
+    let simulated = SimulatedBroker::new(manual_compaction());
     let broker = &simulated.broker;
     broker.create_topic("t", 1, compacted()).unwrap();
     send(broker, "t", 200);
     Background::of(broker).flush();
     let path = simulated.store.file("00000000000000000000.log");
-    let mut rotten = fs::read(&path).unwrap();
-    rotten[100] ^= 1;
-    fs::write(&path, rotten).unwrap();
+    let mut corrupt = fs::read(&path).unwrap();
+    corrupt[100] ^= 1;
+    fs::write(&path, corrupt).unwrap();
     Background::of(broker).compact();
     assert_eq!(broker.stats().compaction.failed.len(), 1);
     broker.delete_topic("t").unwrap();
@@ -208,18 +208,18 @@ fn compaction_failure_is_cleared_when_topic_is_deleted() {
 /// Throttled compaction can sleep for minutes between two batches.
 #[test]
 fn topic_deletion_and_close_interrupt_throttled_compaction() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().log_cleaner_io_max_bytes_per_second(Some(1)));
     #[expect(clippy::disallowed_methods, reason = "the test measures real time")]
-    let began = Instant::now();
+    let start_time = Instant::now();
     for topic in ["t", "u"] {
         broker.create_topic(topic, 1, compacted()).unwrap();
         send(&broker, topic, 100);
-        let is_under_way = || {
+        let is_in_progress = || {
             let current = broker.stats().compaction.current;
             current.is_some_and(|(partition, bytes)| partition.topic() == topic && bytes > 0)
         };
-        while !is_under_way() {
+        while !is_in_progress() {
             thread::yield_now();
         }
         if topic == "t" {
@@ -227,12 +227,12 @@ fn topic_deletion_and_close_interrupt_throttled_compaction() {
         }
     }
     broker.close().unwrap();
-    assert!(began.elapsed() < Duration::from_secs(60));
+    assert!(start_time.elapsed() < Duration::from_secs(60));
 }
 
 #[test]
 fn compact_and_delete_policy_applies_both() {
-    let simulated = Simulated::new(by_hand());
+    let simulated = SimulatedBroker::new(manual_compaction());
     let broker = &simulated.broker;
     let day = Duration::from_secs(86_400);
     let config = compacted().cleanup_policy(CleanupPolicy::CompactAndDelete).retention(Some(day));
@@ -241,7 +241,7 @@ fn compact_and_delete_policy_applies_both() {
     broker.compact_now().unwrap();
     let partition = broker.partition(&tp(0)).unwrap();
     assert_eq!(partition.delete_records(30).unwrap(), 30, "this policy should allow delete_records");
-    simulated.pass(2 * day);
+    simulated.advance(2 * day);
     let expected = send(broker, "t", 100);
     broker.enforce_retention().unwrap();
     assert!(partition.log_start().unwrap() > 150);
@@ -251,18 +251,18 @@ fn compact_and_delete_policy_applies_both() {
 
 #[test]
 fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
-    let store = Store::new();
-    let broker = store.open_with(by_hand());
+    let store = TestDir::new();
+    let broker = store.open_with(manual_compaction());
     let config = compacted().cleanup_policy(CleanupPolicy::CompactAndDelete).retention(None);
     broker.create_topic("t", 1, config.clone()).unwrap();
     send(&broker, "t", 300);
     let (ended, rounds) = (AtomicBool::new(false), 40);
-    let goes_on = || !ended.load(Ordering::Relaxed);
+    let is_running = || !ended.load(Ordering::Relaxed);
     let partition = broker.partition(&tp(0)).unwrap();
     thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let (mut held, mut reads): (Vec<Fetched>, usize) = (Vec::new(), 0);
-            while goes_on() {
+            while is_running() {
                 let start = partition.log_start().unwrap();
                 let Ok(fetched) = partition.fetch(start, &Default::default()) else { continue }; // deleted meanwhile
                 let from = fetched.next_offset().max(partition.log_start().unwrap());
@@ -277,12 +277,12 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
             reads
         });
         let follower = scope.spawn(|| {
-            let reads_only = open_read_only(store.dir.path()).unwrap().partition(&tp(0)).unwrap();
+            let read_only = open_read_only(store.dir.path()).unwrap().partition(&tp(0)).unwrap();
             let mut reads = 0;
-            while goes_on() {
-                let end = reads_only.high_watermark().unwrap();
+            while is_running() {
+                let end = read_only.high_watermark().unwrap();
                 // Each key has ten values after this offset. Only a reader that stalls for several rounds finds it deleted.
-                let Some((found, _)) = latest_unless_deleted(&reads_only, end - 100) else { continue };
+                let Some((found, _)) = latest_unless_deleted(&read_only, end - 100) else { continue };
                 assert_eq!(found.len(), 10, "reading from offset {}", end - 100);
                 reads += 1;
             }
@@ -290,7 +290,7 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
         });
         let administrator = scope.spawn(|| {
             let mut copies = 0;
-            while goes_on() {
+            while is_running() {
                 let copy = tempfile::tempdir().unwrap();
                 broker.checkpoint(copy.path().join("copy")).unwrap();
                 let opened = open(copy.path().join("copy")).unwrap();
@@ -330,8 +330,8 @@ fn start_of(broker: &Broker) -> Offset {
 /// The process has crashed while it replaced segments with a compacted `.swap` file.
 #[test]
 fn read_only_broker_sees_interrupted_swap_as_recovery_would() {
-    let store = Store::new();
-    let broker = store.open_with(by_hand());
+    let store = TestDir::new();
+    let broker = store.open_with(manual_compaction());
     broker.create_topic("t", 1, compacted()).unwrap();
     let expected = send(&broker, "t", 300);
     let before = logs(&store);
@@ -354,15 +354,15 @@ fn read_only_broker_sees_interrupted_swap_as_recovery_would() {
         let reader = open_read_only(store.dir.path()).unwrap().partition(&tp(0)).unwrap();
         assert_eq!(latest_from(&reader, 0), (expected.clone(), count), "with {left} old segments remaining");
     }
-    assert_eq!(latest(&store.open_with(by_hand())), (expected, count));
+    assert_eq!(latest(&store.open_with(manual_compaction())), (expected, count));
     assert_eq!(logs(&store).keys().collect::<Vec<_>>(), after.keys().collect::<Vec<_>>());
 }
 
 /// The reader must not fall back to the replaced segment, however little of the `.swap` file is readable.
 #[test]
 fn read_only_broker_reports_corrupt_swap_file() {
-    let store = Store::new();
-    let broker = store.open_with(by_hand());
+    let store = TestDir::new();
+    let broker = store.open_with(manual_compaction());
     broker.create_topic("t", 1, compacted()).unwrap();
     send(&broker, "t", 300);
     broker.close().unwrap();
@@ -380,7 +380,7 @@ fn read_only_broker_reports_corrupt_swap_file() {
 }
 
 /// Returns the contents of the segment files, by name.
-fn logs(store: &Store) -> BTreeMap<String, Vec<u8>> {
+fn logs(store: &TestDir) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     let logs = entries.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
     let name = |path: &Path| path.file_name().unwrap().to_str().unwrap().to_owned();
@@ -391,8 +391,8 @@ fn logs(store: &Store) -> BTreeMap<String, Vec<u8>> {
 /// log with compaction gaps, corruption of either must not hide records or show them at other offsets.
 #[test]
 fn corrupt_batch_offsets_next_to_compaction_gap_are_detected() {
-    let store = Store::new();
-    let broker = Broker::open_with(store.dir.path(), by_hand()).unwrap();
+    let store = TestDir::new();
+    let broker = Broker::open_with(store.dir.path(), manual_compaction()).unwrap();
     broker.create_topic("t", 1, compacted().internal_segment_bytes(4000).min_cleanable_dirty_ratio(1.0)).unwrap();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
     let send = |batches: std::ops::Range<i64>, is_superseded: bool| {
@@ -410,25 +410,25 @@ fn corrupt_batch_offsets_next_to_compaction_gap_are_detected() {
     broker.compact_now().unwrap();
     send(60..260, false);
     let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
-    let shown = |from: Offset| {
+    let offsets_from = |from: Offset| {
         let fetched = partition.fetch(from, &FetchOptions::new().max_bytes(0))?;
         Ok::<_, thalweg::Error>(fetched.decode(true)?.iter().map(|record| record.offset()).collect::<Vec<_>>())
     };
-    assert_eq!(shown(40).unwrap(), [40, 42, 44, 46, 48]);
+    assert_eq!(offsets_from(40).unwrap(), [40, 42, 44, 46, 48]);
     let path = store.dir.path().join("t-0/00000000000000000000.log");
     let whole = fs::read(&path).unwrap();
     let mut at = 0;
     while i64::from_be_bytes(whole[at..at + 8].try_into().unwrap()) != 40 {
         at += 12 + i32::from_be_bytes(whole[at + 8..at + 12].try_into().unwrap()) as usize;
     }
-    for (place, bit, from) in [(6, 4, 40), (26, 8, 42)] {
-        overwrite(&path, at + place, &[whole[at + place] ^ bit]);
-        let outcome = shown(from);
+    for (field_pos, bit, from) in [(6, 4, 40), (26, 8, 42)] {
+        overwrite(&path, at + field_pos, &[whole[at + field_pos] ^ bit]);
+        let outcome = offsets_from(from);
         assert!(
             matches!(outcome.as_ref().map_err(|error| error.kind()), Err(ErrorKind::CorruptRecord { .. })),
             "{outcome:?}"
         );
         overwrite(&path, at, &whole[at..at + 61]);
     }
-    assert_eq!(shown(41).unwrap(), [42, 44, 46, 48]);
+    assert_eq!(offsets_from(41).unwrap(), [42, 44, 46, 48]);
 }

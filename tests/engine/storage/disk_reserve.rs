@@ -159,7 +159,7 @@ fn durable_records_survive_power_cuts_on_full_disk() {
         for round in 0..5 {
             {
                 let producer = broker.producer(ProducerConfig::new().retries(0).batch_size(0)).unwrap();
-                let mut refused = 0;
+                let mut rejected = 0;
                 for number in 0..220u32 {
                     let mut value = vec![b'x'; [100, 700, 1800][random.below(3)]];
                     value[..4].copy_from_slice(&number.to_be_bytes());
@@ -172,13 +172,13 @@ fn durable_records_survive_power_cuts_on_full_disk() {
                         }
                         Err(error) => {
                             assert!(error.is_retriable(), "seed {seed}, round {round}: {error}");
-                            refused += 1;
+                            rejected += 1;
                         }
                     }
-                    if random.below(50) == 0 || refused % 20 == 1 {
+                    if random.below(50) == 0 || rejected % 20 == 1 {
                         let _ = Background::of(&broker).run();
                     }
-                    if refused > 60 {
+                    if rejected > 60 {
                         break;
                     }
                 }

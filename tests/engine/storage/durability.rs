@@ -33,16 +33,16 @@ fn after_a_power_cut(disk: &SimulatedDisk, data: &Path) -> Broker {
 #[test]
 fn fsync_record_survives_power_cut() {
     for topic in [Durability::Os, Durability::Interval, Durability::Fsync] {
-        for wanted in [Durability::Os, Durability::Fsync] {
+        for requested in [Durability::Os, Durability::Fsync] {
             let dir = tempfile::tempdir().unwrap();
             let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
             let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
             broker.create_topic("t", 1, TopicConfig::new().durability(topic)).unwrap();
-            let sent = send(&broker.producer(ProducerConfig::new()).unwrap(), wanted).unwrap();
-            assert!(topic.max(wanted) <= sent.durability);
-            let survives = topic.max(wanted) == Durability::Fsync;
+            let sent = send(&broker.producer(ProducerConfig::new()).unwrap(), requested).unwrap();
+            assert!(topic.max(requested) <= sent.durability);
+            let survives = topic.max(requested) == Durability::Fsync;
             assert_eq!(sent.durable_offset, Offset::from(survives));
-            assert_eq!(log_end(&after_a_power_cut(&disk, &data)), Offset::from(survives), "{topic}, {wanted}");
+            assert_eq!(log_end(&after_a_power_cut(&disk, &data)), Offset::from(survives), "{topic}, {requested}");
         }
     }
 }
@@ -64,23 +64,23 @@ fn interval_mode_syncs_after_flush_interval_or_flush_messages() {
         let broker = Broker::open(dir.path()).unwrap();
         broker.create_topic("t", 1, config).unwrap();
         let producer = broker.producer(ProducerConfig::new()).unwrap();
-        let looks = if is_synced { 1_000_000 } else { 5000 };
-        let look = |_| {
+        let attempts = if is_synced { 1_000_000 } else { 5000 };
+        let is_durable = |_| {
             thread::yield_now();
             send(&producer, Durability::Os).unwrap().durable_offset > 0
         };
-        assert_eq!((0..looks).any(look), is_synced);
+        assert_eq!((0..attempts).any(is_durable), is_synced);
     }
     // After the sync, the records survive a power cut, whether the topic or the record requested the interval.
     let os = TopicConfig::new().durability(Durability::Os);
-    for (config, wanted) in [(interval(), Durability::Os), (os, Durability::Interval)] {
+    for (config, requested) in [(interval(), Durability::Os), (os, Durability::Interval)] {
         let dir = tempfile::tempdir().unwrap();
         let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
         let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
         broker.create_topic("t", 1, config).unwrap();
         let producer = broker.producer(ProducerConfig::new()).unwrap();
         for _ in 0..10 {
-            assert_eq!(send(&producer, wanted).unwrap().durability, Durability::Interval);
+            assert_eq!(send(&producer, requested).unwrap().durability, Durability::Interval);
         }
         assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 0);
         Background::of(&broker).flush();
@@ -244,12 +244,12 @@ fn tail_of_killed_process_is_verified_before_sync_counts() {
 /// Defends D6.
 #[test]
 fn page_cache_is_trusted_only_within_same_boot() {
-    for tells_runs in [true, false] {
+    for has_boot_id in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         let disk = || {
             let disk = SimulatedDisk::new();
-            if !tells_runs {
+            if !has_boot_id {
                 disk.switch_off_whereabouts();
             }
             disk
@@ -271,8 +271,8 @@ fn page_cache_is_trusted_only_within_same_boot() {
                 fetched.and_then(|fetched| fetched.decode(true)).is_ok_and(|records| !records.is_empty())
             })
         };
-        let seeds = if tells_runs { 100 } else { 10_000 }; // stops at the first failing seed
-        assert_eq!((0..seeds).all(can_all_be_read), tells_runs);
+        let seeds = if has_boot_id { 100 } else { 10_000 }; // stops at the first failing seed
+        assert_eq!((0..seeds).all(can_all_be_read), has_boot_id);
     }
 }
 

@@ -76,8 +76,8 @@ fn readers_see_appends_after_overlayfs_copy_up() {
     let broker = open_topic(&overlay.path("lower/data"));
     send(&broker, 0..10);
     broker.close().unwrap();
-    if let Err(complaint) = overlay.mount() {
-        return println!("skipped: cannot mount an overlayfs here: {complaint}");
+    if let Err(reason) = overlay.mount() {
+        return println!("skipped: cannot mount an overlayfs here: {reason}");
     }
     let (data, name) = (overlay.path("merged/data"), TopicPartition::new("t", 0));
     let reader = ReadOnlyBroker::open(&data).unwrap();

@@ -20,7 +20,7 @@ use crate::support::{Random, Watchdog, tp, values_before_error, values_by_offset
 #[test]
 fn acknowledged_durability_holds_across_random_power_cuts() {
     let _watchdog = Watchdog::new("acknowledged_durability_holds_across_random_power_cuts");
-    let mut complaints: BTreeMap<String, usize> = BTreeMap::new();
+    let mut error_counts: BTreeMap<String, usize> = BTreeMap::new();
     for seed in 1..12u64 {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
@@ -125,7 +125,7 @@ fn acknowledged_durability_holds_across_random_power_cuts() {
             if let Ok(found) = verify(&to) {
                 for finding in &found.findings {
                     if finding.severity == Severity::Error {
-                        *complaints.entry(format!("{finding}")).or_default() += 1;
+                        *error_counts.entry(format!("{finding}")).or_default() += 1;
                     }
                 }
             }
@@ -148,7 +148,7 @@ fn acknowledged_durability_holds_across_random_power_cuts() {
                 0 => {
                     let report = repair(&to, &RepairOptions::new());
                     if let Err(error) = &report {
-                        *complaints.entry(format!("repair: {error}")).or_default() += 1;
+                        *error_counts.entry(format!("repair: {error}")).or_default() += 1;
                     }
                 }
                 1 => {
@@ -180,9 +180,9 @@ fn acknowledged_durability_holds_across_random_power_cuts() {
             }
         }
     }
-    println!("{} distinct errors from verify and repair", complaints.len());
-    for (complaint, count) in complaints.iter().take(12) {
-        println!("{count} {complaint}");
+    println!("{} distinct errors from verify and repair", error_counts.len());
+    for (error_text, count) in error_counts.iter().take(12) {
+        println!("{count} {error_text}");
     }
 }
 

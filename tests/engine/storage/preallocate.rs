@@ -5,12 +5,12 @@ use std::path::Path;
 
 use thalweg::{DumpOptions, RepairOptions, Severity, TopicConfig, dump, repair, verify};
 
-use crate::support::{Store, all_values, fast, open, send_each, tp};
+use crate::support::{TestDir, all_values, no_fsync, open, send_each, tp};
 
 const CAPACITY: u64 = 4000;
 
 fn preallocated() -> TopicConfig {
-    fast().internal_segment_bytes(CAPACITY).preallocate(true)
+    no_fsync().internal_segment_bytes(CAPACITY).preallocate(true)
 }
 
 fn values(count: u8) -> Vec<Vec<u8>> {
@@ -32,18 +32,18 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn verify_dump_and_repair_recognize_preallocated_tail() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, preallocated());
     send_each(&broker, values(10));
-    let left = Store::new();
-    copy(store.dir.path(), left.dir.path());
-    let log = left.file("00000000000000000000.log");
+    let killed = TestDir::new();
+    copy(store.dir.path(), killed.dir.path());
+    let log = killed.file("00000000000000000000.log");
     if cfg!(any(not(target_os = "linux"), thalweg_portable)) {
         return; // this platform does not preallocate
     }
     assert_eq!(fs::metadata(&log).unwrap().len(), CAPACITY);
 
-    let found = verify(left.dir.path()).unwrap();
+    let found = verify(killed.dir.path()).unwrap();
     assert_eq!((found.worst(), found.records, found.clean), (Some(Severity::Note), 10, false), "{found}");
     let size = broker.partition(&tp(0)).unwrap().size().unwrap();
     assert!(found.to_string().contains(&format!("{} bytes are preallocated", CAPACITY - size)), "{found}");
@@ -55,8 +55,8 @@ fn verify_dump_and_repair_recognize_preallocated_tail() {
     assert_eq!(text.lines().last().unwrap(), last, "{text}");
     assert_eq!(text.lines().filter(|line| line.contains("baseOffset")).count(), 10);
 
-    repair(left.dir.path(), &RepairOptions::new()).unwrap();
-    let opened = left.open();
+    repair(killed.dir.path(), &RepairOptions::new()).unwrap();
+    let opened = killed.open();
     assert_eq!(opened.recovery().cut_bytes(), 0, "{}", opened.recovery());
     assert_eq!(all_values(&opened), values(10));
     assert_eq!(fs::metadata(&log).unwrap().len(), size);
@@ -64,7 +64,7 @@ fn verify_dump_and_repair_recognize_preallocated_tail() {
 
 #[test]
 fn close_truncates_preallocated_tail() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, preallocated());
     send_each(&broker, values(80));
     let size = broker.partition(&tp(0)).unwrap().size().unwrap();
@@ -77,7 +77,7 @@ fn close_truncates_preallocated_tail() {
 
 #[test]
 fn backup_omits_preallocated_tail() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, preallocated());
     send_each(&broker, values(80));
     let dir = tempfile::tempdir().unwrap();
@@ -95,7 +95,7 @@ fn backup_omits_preallocated_tail() {
 
 #[test]
 fn preallocated_tail_does_not_count_toward_retention_bytes() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, preallocated().retention_bytes(Some(CAPACITY)));
     send_each(&broker, values(30)); // slightly more than one segment
     broker.enforce_retention().unwrap();

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use thalweg::TopicConfig;
 use thalweg::{Broker, Durability, ErrorKind, FetchOptions, Offset, OffsetSpec, Partition, ProducerRecord};
 
-use crate::support::{Store, fast, open_read_only, producer, send_each, tp};
+use crate::support::{TestDir, no_fsync, open_read_only, producer, send_each, tp};
 
 fn value(offset: Offset) -> Vec<u8> {
     format!("{offset:08}").repeat(1 + offset as usize % 9).into_bytes()
 }
 
 /// Reads and checks every record from `offset` on, and returns the end offset.
-fn read_on(partition: &Partition, mut offset: Offset) -> Offset {
+fn read_to_end(partition: &Partition, mut offset: Offset) -> Offset {
     loop {
         let records = match partition.fetch(offset, &FetchOptions::new().max_bytes(3000)) {
             Ok(fetched) => fetched.decode(true).unwrap(),
@@ -39,8 +39,8 @@ fn read_on(partition: &Partition, mut offset: Offset) -> Offset {
 
 #[test]
 fn read_only_partition_follows_appends_rolls_and_deletions() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(600).index_interval_bytes(100));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(600).index_interval_bytes(100));
     let reader = open_read_only(store.dir.path()).unwrap();
     let partition = reader.partition(&tp(0)).unwrap();
     assert_eq!((partition.log_start().unwrap(), partition.high_watermark().unwrap()), (0, 0));
@@ -50,7 +50,7 @@ fn read_only_partition_follows_appends_rolls_and_deletions() {
         end += 7;
         assert_eq!(partition.log_end().unwrap(), end);
         let start = partition.log_start().unwrap();
-        assert_eq!(read_on(&partition, start), end);
+        assert_eq!(read_to_end(&partition, start), end);
         if round % 5 == 0 {
             let own = broker.partition(&tp(0)).unwrap();
             own.delete_records(end - 10).unwrap();
@@ -65,15 +65,15 @@ fn read_only_partition_follows_appends_rolls_and_deletions() {
         );
     }
     broker.close().unwrap();
-    assert_eq!(read_on(&partition, end - 5), end, "reads should work after the owner has closed");
+    assert_eq!(read_to_end(&partition, end - 5), end, "reads should work after the owner has closed");
     let broker = store.open();
     assert!(broker.recovery().clean && broker.recovery().cut_bytes() == 0, "the reader must not modify the directory");
 }
 
 #[test]
 fn read_only_partition_rejects_delete_records() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b"]);
     let reader = open_read_only(store.dir.path()).unwrap();
     let error = reader.partition(&tp(0)).unwrap().delete_records(1).unwrap_err();
@@ -83,8 +83,8 @@ fn read_only_partition_rejects_delete_records() {
 
 #[test]
 fn read_only_broker_follows_topic_creation_and_deletion() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let reader = open_read_only(store.dir.path()).unwrap();
     let names = || reader.topics().unwrap().iter().map(|topic| topic.name().to_owned()).collect::<Vec<_>>();
     assert_eq!(names(), ["t"]);
@@ -100,7 +100,7 @@ fn read_only_broker_follows_topic_creation_and_deletion() {
     let old = reader.partition(&tp(0)).unwrap();
     let held = old.fetch(0, &FetchOptions::new()).unwrap();
     broker.delete_topic("t").unwrap();
-    broker.create_topic("t", 1, fast()).unwrap();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
     send_each(&broker, ["new", "newer"]);
     for outcome in [old.log_end().map(|_| ()), old.fetch(0, &FetchOptions::new()).map(|_| ())] {
         let error = outcome.unwrap_err();
@@ -122,8 +122,8 @@ fn read_only_open_rejects_non_data_directory() {
 
 #[test]
 fn partially_written_batch_is_invisible_to_read_only_broker() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..3).map(value));
     broker.close().unwrap();
     let path = store.file("00000000000000000000.log");
@@ -134,7 +134,7 @@ fn partially_written_batch_is_invisible_to_read_only_broker() {
     for len in batch..=whole.len() {
         let file = std::fs::OpenOptions::new().append(true).open(&path).unwrap();
         std::io::Write::write_all(&mut &file, &whole[len.max(batch + 1) - 1..len]).unwrap();
-        let end = read_on(&partition, 0);
+        let end = read_to_end(&partition, 0);
         assert!((1..=3).contains(&end) && (end == 3) == (len == whole.len()), "{end} at {len}");
     }
 }
@@ -143,7 +143,7 @@ fn partially_written_batch_is_invisible_to_read_only_broker() {
 #[test]
 fn read_only_brokers_keep_up_with_busy_owner() {
     for durability in [Durability::Os, Durability::Fsync] {
-        let store = Store::new();
+        let store = TestDir::new();
         let config = TopicConfig::new().durability(durability).internal_segment_bytes(2000).index_interval_bytes(200);
         let broker = store.open_with_topic(1, config.retention_bytes(Some(20_000)));
         let done = Arc::new(AtomicBool::new(false));
@@ -154,9 +154,9 @@ fn read_only_brokers_keep_up_with_busy_owner() {
                     let partition = open_read_only(path).unwrap().partition(&tp(0)).unwrap();
                     let mut offset = 0;
                     while !done.load(Ordering::Acquire) {
-                        offset = read_on(&partition, offset);
+                        offset = read_to_end(&partition, offset);
                     }
-                    read_on(&partition, offset)
+                    read_to_end(&partition, offset)
                 })
             })
             .collect();
@@ -181,13 +181,13 @@ fn append_and_retain(broker: &Broker, count: Offset) -> Offset {
 
 #[test]
 fn read_only_broker_follows_segments_after_segment_bytes_is_raised() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast().internal_segment_bytes(5_000));
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(5_000));
     let reader = open_read_only(store.dir.path()).unwrap();
     let partition = reader.partition(&tp(0)).unwrap();
     send_each(&broker, (0..3).map(|_| vec![7; 1000]));
     assert_eq!(partition.high_watermark().unwrap(), 3);
-    broker.alter_topic("t", fast().internal_segment_bytes(50_000)).unwrap();
+    broker.alter_topic("t", no_fsync().internal_segment_bytes(50_000)).unwrap();
     let (mut at, mut seen) = (0, Vec::new());
     let producer = producer(&broker);
     for _ in 0..150 {
@@ -204,8 +204,8 @@ fn read_only_broker_follows_segments_after_segment_bytes_is_raised() {
 
 #[test]
 fn read_only_fetch_below_new_log_start_is_out_of_range() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let reader = open_read_only(store.dir.path()).unwrap();
     let partition = reader.partition(&tp(0)).unwrap();
     send_each(&broker, (0..10).map(|_| vec![7; 10]));

@@ -14,12 +14,12 @@ use crate::support::{Watchdog, block_on, tp, values_by_offset};
 /// another process then consumes the writeback error.
 ///
 /// The topic is created with durability `initial`, then changed to `altered`, if any. The record asks for `requested`.
-fn survives_eviction(made: Durability, altered: Option<Durability>, asked: Durability) -> bool {
+fn survives_eviction(initial: Durability, altered: Option<Durability>, requested: Durability) -> bool {
     let dir = tempfile::tempdir().unwrap();
     let (data, after) = (dir.path().join("data"), dir.path().join("after"));
     let disk = SimulatedDisk::new();
     let broker = disk.open_broker(&data, BrokerConfig::new().max_open_files(Some(1))).unwrap();
-    broker.create_topic("t", 4, TopicConfig::new().durability(made)).unwrap();
+    broker.create_topic("t", 4, TopicConfig::new().durability(initial)).unwrap();
     let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
     let send = |partition, durability| {
         producer.send(ProducerRecord::new("t", "v").partition(partition).durability(durability)).unwrap()
@@ -29,7 +29,7 @@ fn survives_eviction(made: Durability, altered: Option<Durability>, asked: Durab
         broker.alter_topic("t", TopicConfig::new().durability(altered)).unwrap();
     }
     Background::of(&broker).flush();
-    let ack = send(0, asked);
+    let ack = send(0, requested);
     disk.clock().advance(Duration::from_secs(1));
     Background::of(&broker).run_timers(); // writes the record
     for partition in [1, 2, 3, 1, 2, 3] {
@@ -145,8 +145,8 @@ fn record_durability_holds_after_topic_durability_is_lowered() {
                 Background::of(&broker).run().unwrap();
             }
         }
-        let looked = Pin::new(&mut ack).poll(&mut context);
-        assert!(looked.is_ready(), "the record was not synced; by_flush: {by_flush}");
+        let polled = Pin::new(&mut ack).poll(&mut context);
+        assert!(polled.is_ready(), "the record was not synced; by_flush: {by_flush}");
     }
 }
 

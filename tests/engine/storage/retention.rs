@@ -7,20 +7,20 @@ use thalweg::{
     AutoOffsetReset, Broker, BrokerConfig, CleanupPolicy, ConsumerConfig, ErrorKind, ProducerRecord, TopicConfig,
 };
 
-use crate::support::{Store, all_values, fast, poll_values, producer, send_each, tp};
+use crate::support::{TestDir, all_values, no_fsync, poll_values, producer, send_each, tp};
 
 fn small() -> TopicConfig {
-    fast().internal_segment_bytes(1000).retention(None)
+    no_fsync().internal_segment_bytes(1000).retention(None)
 }
 
 /// Returns the number of segments of partition `t-0`.
-fn segments(store: &Store) -> usize {
+fn segments(store: &TestDir) -> usize {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     entries.filter(|path| path.extension().is_some_and(|extension| extension == "log")).count()
 }
 
 /// Creates a topic with 50 records of 40 bytes in partition 0. Record n has a timestamp of n seconds.
-fn with_records(store: &Store, config: TopicConfig) -> Broker {
+fn with_records(store: &TestDir, config: TopicConfig) -> Broker {
     let broker = store.open_with_topic(1, config);
     let producer = producer(&broker);
     for number in 0..50u8 {
@@ -34,7 +34,7 @@ fn with_records(store: &Store, config: TopicConfig) -> Broker {
 /// Defends D9.
 #[test]
 fn delete_records_is_durable_across_restarts() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_records(&store, small());
     let before = segments(&store);
     let partition = broker.partition(&tp(0)).unwrap();
@@ -54,7 +54,7 @@ fn delete_records_is_durable_across_restarts() {
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
     broker.close().unwrap();
     fs::write(store.file("thalweg-checkpoint"), checkpoint).unwrap();
-    for open in [Store::open_after_kill, Store::open] {
+    for open in [TestDir::open_after_kill, TestDir::open] {
         let broker = open(&store);
         assert_eq!(broker.recovery().failed.len(), 0, "{}", broker.recovery());
         assert_eq!(all_values(&broker).len(), 23);
@@ -65,7 +65,7 @@ fn delete_records_is_durable_across_restarts() {
 
 #[test]
 fn keep_policy_deletes_records_only_on_request() {
-    let store = Store::new();
+    let store = TestDir::new();
     let config = small().retention(Some(Duration::from_millis(1))).retention_bytes(Some(1));
     drop(with_records(&store, config.cleanup_policy(CleanupPolicy::Keep)));
     let broker = store.open();
@@ -76,7 +76,7 @@ fn keep_policy_deletes_records_only_on_request() {
 
 #[test]
 fn offsets_continue_after_all_records_are_deleted() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_records(&store, small());
     let partition = broker.partition(&tp(0)).unwrap();
     assert_eq!(partition.delete_records(50).unwrap(), 50);
@@ -90,8 +90,8 @@ fn offsets_continue_after_all_records_are_deleted() {
 /// Defends D9.
 #[test]
 fn active_segment_is_deleted_with_its_last_record() {
-    for config in [small(), fast(), fast().preallocate(true)] {
-        let store = Store::new();
+    for config in [small(), no_fsync(), no_fsync().preallocate(true)] {
+        let store = TestDir::new();
         let broker = with_records(&store, config);
         let partition = broker.partition(&tp(0)).unwrap();
         let reader = partition.fetch(49, &Default::default()).unwrap();
@@ -122,13 +122,13 @@ fn active_segment_is_deleted_with_its_last_record() {
 
 #[test]
 fn delete_records_rejects_out_of_range_offset_and_compacted_topic() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_records(&store, small());
     for requested in [-1, 51, i64::MAX, i64::MIN] {
         let error = broker.partition(&tp(0)).unwrap().delete_records(requested).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }), "{requested}: {error}");
     }
-    broker.create_topic("compacted", 1, fast().cleanup_policy(CleanupPolicy::Compact)).unwrap();
+    broker.create_topic("compacted", 1, no_fsync().cleanup_policy(CleanupPolicy::Compact)).unwrap();
     let compacted = broker.partition(&thalweg::TopicPartition::new("compacted", 0)).unwrap();
     let error = compacted.delete_records(0).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::PolicyViolation { .. }), "{error}");
@@ -136,7 +136,7 @@ fn delete_records_rejects_out_of_range_offset_and_compacted_topic() {
 
 #[test]
 fn fetched_records_stay_readable_after_deletion() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_records(&store, small());
     let partition = broker.partition(&tp(0)).unwrap();
     let records = partition.fetch(0, &Default::default()).unwrap().decode(true).unwrap();
@@ -149,7 +149,7 @@ fn fetched_records_stay_readable_after_deletion() {
 
 #[test]
 fn size_retention_never_shrinks_log_below_retention_bytes() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_records(&store, small().retention_bytes(Some(2500)));
     let size = || broker.partition(&tp(0)).unwrap().size().unwrap();
     let before = size();
@@ -162,7 +162,7 @@ fn size_retention_never_shrinks_log_below_retention_bytes() {
 
 #[test]
 fn time_retention_deletes_all_expired_segments_including_active() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_records(&store, small().retention(Some(Duration::from_secs(3600))));
     assert!(broker.enforce_retention().unwrap() > 0);
     assert!(all_values(&broker).is_empty(), "all records have timestamps from 1970");
@@ -175,7 +175,7 @@ fn time_retention_deletes_all_expired_segments_including_active() {
 
 #[test]
 fn future_timestamp_retains_its_segment_and_later_ones() {
-    let store = Store::new();
+    let store = TestDir::new();
     let limits = small().retention(Some(Duration::from_secs(3600))).message_timestamp_after_max(Duration::MAX);
     let broker = store.open_with_topic(1, limits);
     let producer = producer(&broker);
@@ -193,7 +193,7 @@ fn retention_deletes_nothing_without_limit_or_delete_policy() {
         small(),
         small().cleanup_policy(CleanupPolicy::Compact).retention(Some(Duration::ZERO)).retention_bytes(Some(0)),
     ] {
-        let store = Store::new();
+        let store = TestDir::new();
         let broker = store.open_with(BrokerConfig::new().log_cleaner_backoff(Duration::MAX)); // disables background compaction
         broker.create_topic("t", 1, config).unwrap();
         let producer = producer(&broker);
@@ -207,7 +207,7 @@ fn retention_deletes_nothing_without_limit_or_delete_policy() {
 
 #[test]
 fn consumer_resets_to_new_log_start() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_records(&store, small());
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(5);
     let mut consumer = broker.consumer(config.max_partition_fetch_bytes(1)).unwrap();
@@ -219,7 +219,7 @@ fn consumer_resets_to_new_log_start() {
 
 #[test]
 fn retention_is_safe_under_concurrent_appends_and_reads() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with_topic(1, small().retention_bytes(Some(3000)));
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
@@ -254,7 +254,7 @@ fn retention_is_safe_under_concurrent_appends_and_reads() {
 
 #[test]
 fn delete_records_after_close_fails_and_changes_nothing() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = with_records(&store, small());
     let partition = broker.partition(&tp(0)).unwrap();
     broker.close().unwrap();
@@ -265,8 +265,8 @@ fn delete_records_after_close_fails_and_changes_nothing() {
 
 #[test]
 fn adopted_log_has_unlimited_retention() {
-    let store = Store::new();
-    with_records(&store, fast().internal_segment_bytes(1000)).close().unwrap(); // timestamps from 1970
+    let store = TestDir::new();
+    with_records(&store, no_fsync().internal_segment_bytes(1000)).close().unwrap(); // timestamps from 1970
     fs::remove_file(store.dir.path().join("t.topic")).unwrap();
     let broker = store.open();
     assert_eq!(broker.recovery().adopted, ["t"]);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use thalweg::{Ack, Broker, BrokerConfig, CleanupPolicy, Durability, ErrorKind, Producer, ProducerConfig};
 use thalweg::{ProducerRecord, Result, StoreFullPolicy, TopicConfig, TopicPartition};
 
-use crate::support::{Store, all_values, consumer, fast, poll_values, tp};
+use crate::support::{TestDir, all_values, consumer, no_fsync, poll_values, tp};
 
 const LIMIT: u64 = 20_000;
 
@@ -17,11 +17,11 @@ fn limited(policy: StoreFullPolicy) -> BrokerConfig {
 }
 
 fn small() -> TopicConfig {
-    fast().internal_segment_bytes(1000).retention(None)
+    no_fsync().internal_segment_bytes(1000).retention(None)
 }
 
 /// Creates a producer that writes each record immediately.
-fn eager(broker: &Broker, max_block: Duration) -> Producer {
+fn unbatched_producer(broker: &Broker, max_block: Duration) -> Producer {
     broker.producer(ProducerConfig::new().batch_size(0).max_block(max_block)).unwrap()
 }
 
@@ -48,10 +48,10 @@ fn assert_full(error: &thalweg::Error, broker: &Broker) {
 /// Defends D12.
 #[test]
 fn full_store_rejects_records_until_some_are_deleted() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::Refuse));
     broker.create_topic("t", 1, small()).unwrap();
-    let producer = eager(&broker, Duration::ZERO);
+    let producer = unbatched_producer(&broker, Duration::ZERO);
     assert_full(&fill(&producer, "t"), &broker);
     let full = broker.stats().bytes;
     assert!(full <= LIMIT && LIMIT - full < 200, "{full}");
@@ -79,17 +79,17 @@ fn full_store_rejects_records_until_some_are_deleted() {
     broker.close().unwrap();
     // The usage is known again after a restart.
     let broker = store.open_with(limited(StoreFullPolicy::Refuse));
-    assert_full(&send(&eager(&broker, Duration::ZERO), "t", 1).unwrap().wait().unwrap_err(), &broker);
+    assert_full(&send(&unbatched_producer(&broker, Duration::ZERO), "t", 1).unwrap().wait().unwrap_err(), &broker);
 }
 
 #[test]
 fn deleting_all_records_of_active_segments_frees_store() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::Refuse));
     // All records are in active segments.
-    broker.create_topic("t", 1, fast().retention(None)).unwrap();
-    broker.create_topic("u", 1, fast().retention(None)).unwrap();
-    let producer = eager(&broker, Duration::ZERO);
+    broker.create_topic("t", 1, no_fsync().retention(None)).unwrap();
+    broker.create_topic("u", 1, no_fsync().retention(None)).unwrap();
+    let producer = unbatched_producer(&broker, Duration::ZERO);
     for timestamp in 1..60 {
         send(&producer, "u", timestamp).unwrap().wait().unwrap();
     }
@@ -105,10 +105,10 @@ fn deleting_all_records_of_active_segments_frees_store() {
 
 #[test]
 fn record_larger_than_store_limit_is_rejected_without_eviction() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
-    broker.create_topic("t", 1, fast()).unwrap();
-    let producer = eager(&broker, Duration::ZERO);
+    broker.create_topic("t", 1, no_fsync()).unwrap();
+    let producer = unbatched_producer(&broker, Duration::ZERO);
     send(&producer, "t", 1).unwrap().wait().unwrap();
     let error = producer.send(ProducerRecord::new("t", &[7; LIMIT as usize])).unwrap().wait().unwrap_err();
     let limit = LIMIT as usize;
@@ -118,18 +118,18 @@ fn record_larger_than_store_limit_is_rejected_without_eviction() {
 
 #[test]
 fn blocked_senders_resume_after_delete_records() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::Block));
     broker.create_topic("t", 1, small()).unwrap();
-    let producer = eager(&broker, Duration::ZERO);
+    let producer = unbatched_producer(&broker, Duration::ZERO);
     assert_full(&fill(&producer, "t"), &broker);
-    let (patient, waits) = (eager(&broker, Duration::from_secs(600)), AtomicBool::new(false));
+    let (long_blocking, waits) = (unbatched_producer(&broker, Duration::from_secs(600)), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let sent: Vec<_> = (0..4)
             .map(|_| {
                 scope.spawn(|| {
                     waits.store(true, Ordering::SeqCst);
-                    send(&patient, "t", 5).unwrap().wait().map(|sent| sent.offset)
+                    send(&long_blocking, "t", 5).unwrap().wait().map(|sent| sent.offset)
                 })
             })
             .collect();
@@ -148,16 +148,16 @@ fn blocked_senders_resume_after_delete_records() {
 
 #[test]
 fn blocked_sender_fails_when_broker_closes() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::Block));
     broker.create_topic("t", 1, small()).unwrap();
-    let impatient = eager(&broker, Duration::from_millis(1));
-    assert_full(&fill(&impatient, "t"), &broker);
-    let (patient, waits) = (eager(&broker, Duration::from_secs(600)), AtomicBool::new(false));
+    let short_blocking = unbatched_producer(&broker, Duration::from_millis(1));
+    assert_full(&fill(&short_blocking, "t"), &broker);
+    let (long_blocking, waits) = (unbatched_producer(&broker, Duration::from_secs(600)), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let sent = scope.spawn(|| {
             waits.store(true, Ordering::SeqCst);
-            send(&patient, "t", 5).and_then(Ack::wait).unwrap_err()
+            send(&long_blocking, "t", 5).and_then(Ack::wait).unwrap_err()
         });
         while !waits.load(Ordering::SeqCst) {
             std::thread::yield_now();
@@ -173,14 +173,14 @@ fn log_start(broker: &Broker, topic: &str) -> i64 {
 
 #[test]
 fn drop_oldest_evicts_oldest_records_across_topics() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     let topics = ["old", "new", "compacted"];
     for topic in topics {
         let policy = if topic == "compacted" { CleanupPolicy::Compact } else { CleanupPolicy::Delete };
         broker.create_topic(topic, 1, small().cleanup_policy(policy)).unwrap();
     }
-    let producer = eager(&broker, Duration::ZERO);
+    let producer = unbatched_producer(&broker, Duration::ZERO);
     for number in 0..30 {
         send(&producer, "compacted", number).unwrap().wait().unwrap();
         send(&producer, "old", 1000 + number).unwrap().wait().unwrap();
@@ -217,12 +217,12 @@ fn drop_oldest_evicts_oldest_records_across_topics() {
 
 #[test]
 fn drop_oldest_evicts_active_segment_as_last_resort() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     for topic in ["a", "b"] {
-        broker.create_topic(topic, 1, fast().retention(None)).unwrap(); // one segment each
+        broker.create_topic(topic, 1, no_fsync().retention(None)).unwrap(); // one segment each
     }
-    let producer = eager(&broker, Duration::ZERO);
+    let producer = unbatched_producer(&broker, Duration::ZERO);
     send(&producer, "a", 1).unwrap().wait().unwrap();
     let mut count = 0;
     while log_start(&broker, "a") == 0 {
@@ -240,11 +240,11 @@ fn drop_oldest_evicts_active_segment_as_last_resort() {
 
 #[test]
 fn drop_oldest_never_evicts_compacted_or_internal_topics() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().cleanup_policy(CleanupPolicy::Compact)).unwrap();
     broker.create_topic("u", 1, small()).unwrap();
-    let producer = eager(&broker, Duration::ZERO);
+    let producer = unbatched_producer(&broker, Duration::ZERO);
     consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
     assert_full(&fill(&producer, "t"), &broker);
     assert_eq!(log_start(&broker, "t"), 0);
@@ -255,10 +255,10 @@ fn drop_oldest_never_evicts_compacted_or_internal_topics() {
 
 #[test]
 fn drop_oldest_accepts_sender_that_outpaces_syncs() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().durability(Durability::Fsync)).unwrap();
-    let producer = eager(&broker, Duration::ZERO);
+    let producer = unbatched_producer(&broker, Duration::ZERO);
     let sent: Vec<_> = (0..400).map(|number| send(&producer, "t", number).unwrap()).collect();
     for (number, ack) in sent.into_iter().enumerate() {
         assert_eq!(ack.wait().unwrap().offset, number as i64);
@@ -285,11 +285,14 @@ impl std::task::Wake for SendsWhenWoken {
 
 #[test]
 fn waker_sending_during_eviction_does_not_deadlock() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().durability(Durability::Fsync)).unwrap();
-    let producer = eager(&broker, Duration::ZERO);
-    let task = Arc::new(SendsWhenWoken { producer: eager(&broker, Duration::ZERO), woken: AtomicBool::new(false) });
+    let producer = unbatched_producer(&broker, Duration::ZERO);
+    let task = Arc::new(SendsWhenWoken {
+        producer: unbatched_producer(&broker, Duration::ZERO),
+        woken: AtomicBool::new(false),
+    });
     let waker = task.clone().into();
     let mut context = std::task::Context::from_waker(&waker);
     for number in 0..150 {
@@ -304,7 +307,7 @@ fn waker_sending_during_eviction_does_not_deadlock() {
 
 #[test]
 fn concurrent_senders_exceed_store_limit_by_at_most_one_record_each() {
-    let store = Store::new();
+    let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small()).unwrap();
     broker.create_topic("u", 1, small()).unwrap();
@@ -312,7 +315,7 @@ fn concurrent_senders_exceed_store_limit_by_at_most_one_record_each() {
         for thread in 0..4i64 {
             let broker = &broker;
             scope.spawn(move || {
-                let producer = eager(broker, Duration::ZERO);
+                let producer = unbatched_producer(broker, Duration::ZERO);
                 for number in 0..150 {
                     let topic = if (number + thread) % 2 == 0 { "t" } else { "u" };
                     send(&producer, topic, number).unwrap().wait().unwrap();

@@ -15,7 +15,7 @@ use thalweg::{
     Broker, BrokerConfig, ErrorKind, FetchOptions, Partition, ProducerRecord, RecordPart, TopicPartition, typed,
 };
 
-use crate::support::{Store, all_values, consumer, fast, open, open_read_only, producer, tp};
+use crate::support::{TestDir, all_values, consumer, no_fsync, open, open_read_only, producer, tp};
 
 /// The fields are in a different order than in some of the schemas.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -75,8 +75,8 @@ fn read<T: DeserializeOwned + Clone + Send + Sync + 'static>(broker: &Broker, sc
 
 #[test]
 fn reader_resolves_writer_schema_of_each_record() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send(&broker, avro(&location_schema(&["lat", "lon"])), &LOCATION);
     send(&broker, avro(&location_schema(&["lon", "lat"])), &LOCATION);
     assert_eq!(read::<Location>(&broker, &location_schema(&["lat", "lon"])), Ok(vec![LOCATION; 2]));
@@ -97,8 +97,8 @@ fn reader_resolves_writer_schema_of_each_record() {
 
 #[test]
 fn record_is_plain_avro_with_schema_id_header() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let typed = typed::Producer::<i32, str>::new(producer(&broker), avro("\"int\""), avro(" \"string\" "));
     typed.send(typed::Record::new("t", "figs").key(&1)).unwrap().wait().unwrap();
     typed.send(typed::Record::tombstone("t", &1)).unwrap().wait().unwrap();
@@ -128,8 +128,8 @@ fn record_is_plain_avro_with_schema_id_header() {
 /// Earlier releases wrote no schema id.
 #[test]
 fn record_without_schema_id_is_read_with_reader_schema() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let mut bytes = Vec::new();
     avro(&location_schema(&["lat", "lon"])).serialize("t", &mut AddedHeaders::new(), &LOCATION, &mut bytes).unwrap();
     producer(&broker).send(ProducerRecord::new("t", &bytes)).unwrap().wait().unwrap();
@@ -149,28 +149,28 @@ fn record_without_schema_id_is_read_with_reader_schema() {
 #[test]
 fn incompatible_schema_is_rejected_before_first_record() {
     use SchemaCompatibility::{Backward, BackwardTransitive, Forward, Full};
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let make = |fields: &[&str], allowed| {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let checked_producer = |fields: &[&str], allowed| {
         let serializer = avro(&location_schema(fields)).compatibility(allowed);
         typed::Producer::<str, Location>::checked(producer(&broker), StringSerializer, serializer)
     };
-    make(&["lat", "lon"], Full).unwrap();
-    make(&["lat", "lon"], Full).unwrap(); // unchanged
-    make(&["lon", "lat", "name"], Full).unwrap(); // the new field has a default
-    let error = make(&["lat", "lon", "height"], Backward).unwrap_err();
+    checked_producer(&["lat", "lon"], Full).unwrap();
+    checked_producer(&["lat", "lon"], Full).unwrap(); // unchanged
+    checked_producer(&["lon", "lat", "name"], Full).unwrap(); // the new field has a default
+    let error = checked_producer(&["lat", "lon", "height"], Backward).unwrap_err();
     let reason = std::error::Error::source(&error).unwrap().to_string();
     assert!(reason.contains("BACKWARD") && reason.contains("no field height"), "{reason}");
     assert!(matches!(error.kind(), ErrorKind::Serialization { .. }), "{error}");
-    make(&["lat", "lon", "height"], Forward).unwrap();
-    make(&["lat"], Forward).unwrap_err();
-    make(&["lat", "lon", "height", "name"], Backward).unwrap(); // the previous schema had a height
-    make(&["height"], BackwardTransitive).unwrap_err(); // the first schema had no height
-    make(&["depth"], SchemaCompatibility::default()).unwrap_err(); // the previous schema had no depth
-    make(&["height"], SchemaCompatibility::None).unwrap();
+    checked_producer(&["lat", "lon", "height"], Forward).unwrap();
+    checked_producer(&["lat"], Forward).unwrap_err();
+    checked_producer(&["lat", "lon", "height", "name"], Backward).unwrap(); // the previous schema had a height
+    checked_producer(&["height"], BackwardTransitive).unwrap_err(); // the first schema had no height
+    checked_producer(&["depth"], SchemaCompatibility::default()).unwrap_err(); // the previous schema had no depth
+    checked_producer(&["height"], SchemaCompatibility::None).unwrap();
 
-    let refused = avro(&location_schema(&["lat", "depth"])).compatibility(Backward);
-    let typed = typed::Producer::<str, Location>::new(producer(&broker), StringSerializer, refused);
+    let incompatible = avro(&location_schema(&["lat", "depth"])).compatibility(Backward);
+    let typed = typed::Producer::<str, Location>::new(producer(&broker), StringSerializer, incompatible);
     for _ in 0..2 {
         let error = typed.send(typed::Record::new("t", &LOCATION)).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::Serialization { .. }), "{error}");
@@ -180,8 +180,8 @@ fn incompatible_schema_is_rejected_before_first_record() {
 
 #[test]
 fn registry_prefix_is_used_only_when_configured() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send(&broker, avro("\"int\"").with_prefix(258), &3);
     assert_eq!(all_values(&broker), [[0, 0, 0, 1, 2, 6]]);
     let prefixed = |schema, known: &[(i32, &str)]| AvroDeserializer::new(schema).unwrap().with_prefix(known);
@@ -204,8 +204,8 @@ fn registry_prefix_is_used_only_when_configured() {
 
 #[test]
 fn list_elements_are_resolved_with_writer_schema() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send(&broker, ListSerializer::new(avro("\"int\"")), &vec![1, 2]);
     let partition = broker.partition(&tp(0)).unwrap();
     let records = partition.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
@@ -225,8 +225,8 @@ fn read_first<T: DeserializeOwned + Debug + Send + Sync + 'static>(
 
 #[test]
 fn schemas_are_available_to_read_only_brokers_and_backups() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let reader = open_read_only(store.dir.path()).unwrap();
     let schemas = reader.schemas();
     assert_eq!(schemas.find(b"none").unwrap(), None);
@@ -237,14 +237,14 @@ fn schemas_are_available_to_read_only_brokers_and_backups() {
     assert_eq!(read_first::<Location>(&by_name, &reader.partition(&tp(0)).unwrap()), LOCATION);
     assert!(schemas.add(b"id", "\"int\"", &|_| Ok(())).is_err(), "a read-only broker cannot add schemas");
 
-    let backup = Store::new();
+    let backup = TestDir::new();
     broker.checkpoint(backup.dir.path().join("copy")).unwrap();
     let copy = open(backup.dir.path().join("copy")).unwrap();
     assert_eq!(read::<Location>(&copy, &location_schema(&["lon", "lat"])), Ok(vec![LOCATION]));
 
     // Forward a record to a directory that lacks its schema.
-    let other = Store::new();
-    let elsewhere = other.open_with_topic(1, fast());
+    let other = TestDir::new();
+    let elsewhere = other.open_with_topic(1, no_fsync());
     let partition = broker.partition(&tp(0)).unwrap();
     let records = partition.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
     let record = records.iter().next().unwrap();
@@ -270,13 +270,13 @@ fn schemas_are_available_to_read_only_brokers_and_backups() {
 /// A record must never outlive the schema that it references.
 #[test]
 fn schema_is_durable_before_its_records() {
-    let (disk, store) = (SimulatedDisk::new(), Store::new());
+    let (disk, store) = (SimulatedDisk::new(), TestDir::new());
     let (data, after) = (store.dir.path().join("data"), store.dir.path().join("after"));
     let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
     typed::Producer::<str, i32>::checked(producer(&broker), StringSerializer, avro("\"int\"")).unwrap();
     disk.cut(&Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 }).write(&data, &after).unwrap();
 
     let broker = open(&after).unwrap();
-    let look = |earlier: &[Arc<str>]| Err(earlier.join(" ").into());
-    assert_eq!(broker.schemas().add(b"other", "\"long\"", &look).unwrap_err().to_string(), "\"int\"");
+    let list_earlier = |earlier: &[Arc<str>]| Err(earlier.join(" ").into());
+    assert_eq!(broker.schemas().add(b"other", "\"long\"", &list_earlier).unwrap_err().to_string(), "\"int\"");
 }

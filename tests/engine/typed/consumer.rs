@@ -12,13 +12,13 @@ use thalweg::{
     AutoOffsetReset, Broker, ConsumerConfig, Error, ErrorKind, Headers, Offset, ProducerRecord, RecordPart, typed,
 };
 
-use crate::support::{HOUR, Store, all_values, consumer, fast, producer, send_each, tp};
+use crate::support::{HOUR, TestDir, all_values, consumer, no_fsync, producer, send_each, tp};
 
 /// A string deserializer that fails on `bad`, panics on `panic`, and counts its calls.
 #[derive(Clone, Default)]
-struct Picky(Arc<AtomicUsize>);
+struct FailingDeserializer(Arc<AtomicUsize>);
 
-impl Deserializer<str> for Picky {
+impl Deserializer<str> for FailingDeserializer {
     type Kept = ();
 
     fn deserialize(&self, topic: &str, _: Headers<'_>, bytes: &[u8]) -> Result<(), DeserializerError> {
@@ -37,10 +37,10 @@ impl Deserializer<str> for Picky {
 }
 
 /// Creates a consumer of `t` in group `g` that auto-commits only on close.
-fn picky(broker: &Broker) -> typed::Consumer<str, str> {
+fn typed_consumer(broker: &Broker) -> typed::Consumer<str, str> {
     let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let raw = broker.consumer(config.auto_commit_interval(HOUR)).unwrap();
-    let mut consumer = typed::Consumer::new(raw, StringDeserializer, Picky::default());
+    let mut consumer = typed::Consumer::new(raw, StringDeserializer, FailingDeserializer::default());
     consumer.subscribe(&["t"]).unwrap();
     consumer
 }
@@ -53,7 +53,7 @@ fn poll(consumer: &mut typed::Consumer<str, str>) -> Result<Vec<String>, Error> 
 
 /// Asserts that a poll fails to deserialize a record. Returns the failed part, and the record's offset and value.
 #[track_caller]
-fn refused(consumer: &mut typed::Consumer<str, str>) -> (RecordPart, Offset, Vec<u8>) {
+fn failed_record(consumer: &mut typed::Consumer<str, str>) -> (RecordPart, Offset, Vec<u8>) {
     let error = poll(consumer).unwrap_err();
     let ErrorKind::RecordDeserialization { origin, record } = error.kind() else { panic!("{error}") };
     assert_eq!(error.partition(), Some(&record.partition));
@@ -62,8 +62,8 @@ fn refused(consumer: &mut typed::Consumer<str, str>) -> (RecordPart, Offset, Vec
 
 #[test]
 fn typed_records_round_trip() {
-    let store = Store::new();
-    let broker = store.open_with_topic(2, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
     let lists: typed::Producer<str, Vec<i32>> =
         typed::Producer::new(producer(&broker), StringSerializer, ListSerializer::new(IntegerSerializer));
     let list = vec![1, -2];
@@ -98,12 +98,12 @@ fn typed_records_round_trip() {
 
 #[test]
 fn null_is_not_passed_to_deserializer() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let producer = producer(&broker);
     producer.send(ProducerRecord::tombstone("t", "k")).unwrap().wait().unwrap();
     producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
-    let (keys, values) = (Picky::default(), Picky::default());
+    let (keys, values) = (FailingDeserializer::default(), FailingDeserializer::default());
     let mut typed: typed::Consumer<str, str> =
         typed::Consumer::new(consumer(&broker, "g"), keys.clone(), values.clone());
     typed.subscribe(&["t"]).unwrap();
@@ -122,19 +122,19 @@ fn null_is_not_passed_to_deserializer() {
 
 #[test]
 fn deserialization_error_follows_preceding_records_and_repeats_until_seek() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "bad", "c", "panic", "d"]);
-    let mut consumer = picky(&broker);
+    let mut consumer = typed_consumer(&broker);
     assert_eq!(poll(&mut consumer).unwrap(), ["a", "b"]);
     for _ in 0..4 {
         assert_eq!(consumer.position(&tp(0)).unwrap(), 2);
-        assert_eq!(refused(&mut consumer), (RecordPart::Value, 2, b"bad".to_vec()));
+        assert_eq!(failed_record(&mut consumer), (RecordPart::Value, 2, b"bad".to_vec()));
     }
     consumer.seek(&tp(0), 3).unwrap();
     assert_eq!(poll(&mut consumer).unwrap(), ["c"]);
     for _ in 0..4 {
-        assert_eq!(refused(&mut consumer), (RecordPart::Value, 4, b"panic".to_vec()));
+        assert_eq!(failed_record(&mut consumer), (RecordPart::Value, 4, b"panic".to_vec()));
     }
     let panicked = poll(&mut consumer).unwrap_err();
     let expected = "the value of the record at offset 4 cannot be deserialized (to skip it, seek to 5), partition t-0: \
@@ -148,10 +148,10 @@ fn deserialization_error_follows_preceding_records_and_repeats_until_seek() {
 
 #[test]
 fn seek_clears_deferred_deserialization_error() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "bad", "c"]);
-    let mut consumer = picky(&broker);
+    let mut consumer = typed_consumer(&broker);
     assert_eq!(poll(&mut consumer).unwrap(), ["a"]);
     consumer.seek(&tp(0), 2).unwrap();
     assert_eq!(poll(&mut consumer).unwrap(), ["c"]);
@@ -159,29 +159,29 @@ fn seek_clears_deferred_deserialization_error() {
 
 #[test]
 fn undeserializable_record_is_not_auto_committed() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "bad", "c"]);
-    let mut consumer = picky(&broker);
+    let mut consumer = typed_consumer(&broker);
     assert_eq!(poll(&mut consumer).unwrap(), ["a"]);
     consumer.close().unwrap();
-    let mut consumer = picky(&broker);
-    assert_eq!(refused(&mut consumer).1, 1);
+    let mut consumer = typed_consumer(&broker);
+    assert_eq!(failed_record(&mut consumer).1, 1);
     consumer.commit_sync().unwrap();
     assert_eq!(consumer.committed(&[tp(0)]).unwrap()[0].1.as_ref().unwrap().offset(), 1);
 }
 
 #[test]
 fn deserialization_error_carries_record_for_dead_lettering() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    broker.create_topic("dead", 1, fast()).unwrap();
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    broker.create_topic("dead", 1, no_fsync()).unwrap();
     let producer = producer(&broker);
     let record = ProducerRecord::new("t", "v").key("bad").timestamp(7).header("h", Some("1")).header("h", None::<&str>);
     producer.send(record).unwrap().wait().unwrap();
     producer.send(ProducerRecord::new("t", "next").key("k")).unwrap().wait().unwrap();
     let mut typed: typed::Consumer<str, str> =
-        typed::Consumer::new(consumer(&broker, "g"), Picky::default(), StringDeserializer);
+        typed::Consumer::new(consumer(&broker, "g"), FailingDeserializer::default(), StringDeserializer);
     typed.subscribe(&["t"]).unwrap();
 
     let error = typed.poll(Duration::ZERO).unwrap_err();
@@ -201,21 +201,21 @@ fn deserialization_error_carries_record_for_dead_lettering() {
 
 #[test]
 fn undeserializable_record_blocks_only_its_partition() {
-    let store = Store::new();
-    let broker = store.open_with_topic(3, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(3, no_fsync());
     let producer = producer(&broker);
     for (partition, value) in [(0, "a"), (0, "bad"), (0, "z"), (1, "b"), (2, "panic"), (1, "c"), (2, "z")] {
         producer.send(ProducerRecord::new("t", value).partition(partition)).unwrap().wait().unwrap();
     }
-    let mut consumer = picky(&broker);
+    let mut consumer = typed_consumer(&broker);
     let mut values = poll(&mut consumer).unwrap();
     values.sort();
     assert_eq!(values, ["a", "b", "c"]);
     assert_eq!([0, 1, 2].map(|partition| consumer.position(&tp(partition)).unwrap()), [1, 2, 0]);
-    refused(&mut consumer);
+    failed_record(&mut consumer);
     producer.send(ProducerRecord::new("t", "d").partition(1)).unwrap().wait().unwrap();
     assert_eq!(poll(&mut consumer).unwrap(), ["d"]);
-    refused(&mut consumer);
+    failed_record(&mut consumer);
     consumer.seek(&tp(0), 2).unwrap();
     consumer.seek(&tp(2), 1).unwrap();
     assert_eq!(poll(&mut consumer).unwrap(), ["z", "z"]);
@@ -223,8 +223,8 @@ fn undeserializable_record_blocks_only_its_partition() {
 
 #[test]
 fn failed_record_is_retried_on_next_poll() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["1", "2"]);
     let is_up = Arc::new(AtomicUsize::new(0));
     let schema = Arc::clone(&is_up);
@@ -242,10 +242,10 @@ fn failed_record_is_retried_on_next_poll() {
 
 #[test]
 fn into_raw_loses_no_records_after_deserialization_error() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "bad", "c"]);
-    let mut consumer = picky(&broker);
+    let mut consumer = typed_consumer(&broker);
     assert_eq!(poll(&mut consumer).unwrap(), ["a"]);
     let mut raw = consumer.into_raw();
     raw.poll(Duration::ZERO).unwrap_err();

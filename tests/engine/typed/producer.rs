@@ -9,12 +9,12 @@ use thalweg::serialization::{
 };
 use thalweg::{Broker, Durability, ErrorKind, FetchOptions, typed};
 
-use crate::support::{Store, all_values, fast, producer, tp};
+use crate::support::{TestDir, all_values, no_fsync, producer, tp};
 
-type Parts = (Option<Vec<u8>>, Option<Vec<u8>>, Vec<(String, Option<Vec<u8>>)>);
+type RecordParts = (Option<Vec<u8>>, Option<Vec<u8>>, Vec<(String, Option<Vec<u8>>)>);
 
 /// Returns the key, value and headers of every record in `t-0`.
-fn all_records(broker: &Broker) -> Vec<Parts> {
+fn all_records(broker: &Broker) -> Vec<RecordParts> {
     let partition = broker.partition(&tp(0)).unwrap();
     let (mut offset, end) = (partition.log_start().unwrap(), partition.high_watermark().unwrap());
     let mut found = Vec::new();
@@ -32,9 +32,9 @@ fn all_records(broker: &Broker) -> Vec<Parts> {
 
 /// A string serializer that fails on `"bad"`, counts its calls, and adds the call number as a header.
 #[derive(Clone, Default)]
-struct Picky(Arc<AtomicUsize>);
+struct FailingSerializer(Arc<AtomicUsize>);
 
-impl Serializer<str> for Picky {
+impl Serializer<str> for FailingSerializer {
     fn serialize(
         &self,
         topic: &str,
@@ -52,8 +52,8 @@ impl Serializer<str> for Picky {
 
 #[test]
 fn serializers_match_kafka_encoding() {
-    let store = Store::new();
-    let broker = store.open_with_topic(12, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(12, no_fsync());
     let typed: typed::Producer<str, i64> = typed::Producer::new(producer(&broker), StringSerializer, LongSerializer);
     let sent = typed.send(typed::Record::new("t", &1).key("order-42").timestamp(1_700_000_000_000)).unwrap();
     let sent = sent.wait().unwrap();
@@ -68,9 +68,9 @@ fn serializers_match_kafka_encoding() {
 
 #[test]
 fn null_is_not_passed_to_serializer() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let (keys, values) = (Picky::default(), Picky::default());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let (keys, values) = (FailingSerializer::default(), FailingSerializer::default());
     let typed = typed::Producer::<str, str>::new(producer(&broker), keys.clone(), values.clone());
     typed.send(typed::Record::tombstone("t", "k")).unwrap().wait().unwrap();
     assert_eq!((keys.0.load(Ordering::SeqCst), values.0.load(Ordering::SeqCst)), (1, 0));
@@ -86,9 +86,10 @@ fn null_is_not_passed_to_serializer() {
 
 #[test]
 fn serializer_headers_follow_record_headers() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let typed = typed::Producer::<str, str>::new(producer(&broker), Picky::default(), Picky::default());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let typed =
+        typed::Producer::<str, str>::new(producer(&broker), FailingSerializer::default(), FailingSerializer::default());
     let record = typed::Record::new("t", "v").key("k").header("own", Some("1")).header("call", None::<&str>);
     for _ in 0..2 {
         typed.send(record.clone()).unwrap().wait().unwrap();
@@ -103,9 +104,10 @@ fn serializer_headers_follow_record_headers() {
 
 #[test]
 fn serialization_error_fails_only_that_record() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
-    let typed = typed::Producer::<str, str>::new(producer(&broker), Picky::default(), Picky::default());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let typed =
+        typed::Producer::<str, str>::new(producer(&broker), FailingSerializer::default(), FailingSerializer::default());
     let good = || typed.send(typed::Record::new("t", "v").key("k")).unwrap();
     let before = good();
     for (record, origin) in [
@@ -127,8 +129,8 @@ fn serialization_error_fails_only_that_record() {
 
 #[test]
 fn typed_producers_can_share_one_raw_producer() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let shared = Arc::new(producer(&broker));
     let texts = typed::Producer::<str, str>::new(Arc::clone(&shared), StringSerializer, StringSerializer);
     let lists: typed::Producer<i32, Vec<i32>> =
@@ -149,7 +151,8 @@ fn typed_producers_can_share_one_raw_producer() {
     let list = [&[0, 0, 0, 0, 0, 0, 0, 0, 1][..], &[0, 0, 0, 7]].concat();
     let records = all_records(&broker);
     assert_eq!(records.iter().filter(|(_, value, _)| value.as_deref() == Some(b"text")).count(), 200);
-    let is_list = |(key, value, _): &&Parts| key.as_deref() == Some(&[0, 0, 0, 1]) && value.as_ref() == Some(&list);
+    let is_list =
+        |(key, value, _): &&RecordParts| key.as_deref() == Some(&[0, 0, 0, 1]) && value.as_ref() == Some(&list);
     assert_eq!(records.iter().filter(is_list).count(), 200);
     // Closing a typed producer that shares its raw producer only flushes it.
     texts.send(typed::Record::new("t", "last")).unwrap().detach();
@@ -162,8 +165,8 @@ fn typed_producers_can_share_one_raw_producer() {
 #[test]
 fn serializer_can_send_records() {
     /// A serializer that sends another record while it serializes.
-    struct Noting(Arc<typed::Producer<str, str>>);
-    impl Serializer<str> for Noting {
+    struct SendingSerializer(Arc<typed::Producer<str, str>>);
+    impl Serializer<str> for SendingSerializer {
         fn serialize(
             &self,
             topic: &str,
@@ -177,19 +180,19 @@ fn serializer_can_send_records() {
             Ok(())
         }
     }
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let shared = Arc::new(producer(&broker));
     let notes = Arc::new(typed::Producer::new(Arc::clone(&shared), StringSerializer, StringSerializer));
-    let typed = typed::Producer::<str, str>::new(shared, StringSerializer, Noting(notes));
+    let typed = typed::Producer::<str, str>::new(shared, StringSerializer, SendingSerializer(notes));
     typed.send(typed::Record::new("t", "done").key("k")).unwrap().wait().unwrap();
     assert_eq!(all_values(&broker), [&b"note"[..], b"half done"]);
 }
 
 #[test]
 fn typed_send_fails_after_broker_close() {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     let typed = typed::Producer::<str, str>::new(producer(&broker), StringSerializer, StringSerializer);
     broker.close().unwrap();
     assert_eq!(typed.send(typed::Record::new("t", "v")).unwrap_err().kind(), &ErrorKind::Closed);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use thalweg::{Broker, Consumer, ConsumerConfig, ConsumerRecords, Offset, OffsetAndMetadata, Result, TopicPartition};
 
-use super::observations::{Seen, list};
-use super::runner::{Patience, offsets, partition};
+use super::observations::{EventLog, list};
+use super::runner::{QuietTimer, offsets, partition};
 
 /// Defaults for the settings that a script omits, as in `Groups.java`.
 const DEFAULTS: &[(&str, &str)] = &[("auto.offset.reset", "earliest"), ("enable.auto.commit", "false")];
@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_millis(1);
 pub(crate) struct Member {
     /// `None` if creating the consumer failed, or after it was closed.
     consumer: Option<Consumer>,
-    seen: Seen,
+    seen: EventLog,
 }
 
 impl Member {
@@ -29,8 +29,8 @@ impl Member {
             properties.entry("heartbeat.interval.ms").or_insert("50"); // below every session timeout
         }
         let consumer = ConsumerConfig::from_properties(properties).and_then(|config| broker.consumer(config));
-        let seen = Seen::default();
-        let consumer = consumer.map_err(|error| seen.note_error(&error)).ok();
+        let seen = EventLog::default();
+        let consumer = consumer.map_err(|error| seen.record_error(&error)).ok();
         Member { consumer, seen }
     }
 
@@ -48,14 +48,14 @@ impl Member {
         self.seen.has_joined() && self.consumer.as_ref().unwrap().assignment().len() == count
     }
 
-    pub(crate) fn note_unsettled(&self) {
-        self.seen.note(format!("unsettled{}", list(&self.consumer.as_ref().unwrap().assignment())));
+    pub(crate) fn record_unsettled(&self) {
+        self.seen.record(format!("unsettled{}", list(&self.consumer.as_ref().unwrap().assignment())));
     }
 
     /// Runs a step of the script, and records its error, if any.
     pub(crate) fn attempt(&mut self, verb: &str, rest: &[&str]) {
         if let Err(error) = self.step(verb, rest) {
-            self.seen.note_error(&error);
+            self.seen.record_error(&error);
         }
     }
 
@@ -82,29 +82,29 @@ impl Member {
             "subscribe-pattern" => consumer.subscribe_pattern(rest[0], seen.listener())?,
             "unsubscribe" => consumer.unsubscribe()?,
             "assign" => consumer.assign(&partitions())?,
-            "assignment" => seen.note(format!("has{}", list(&consumer.assignment()))),
+            "assignment" => seen.record(format!("has{}", list(&consumer.assignment()))),
             "seek" => consumer.seek(&partition(rest[0]), rest[1].parse::<Offset>().unwrap())?,
             "seek-to-beginning" => consumer.seek_to_beginning(&partitions())?,
             "seek-to-end" => consumer.seek_to_end(&partitions())?,
             "position" => {
                 for name in partitions() {
-                    seen.note_position(&name, consumer.position(&name)?);
+                    seen.record_position(&name, consumer.position(&name)?);
                 }
             }
             "pause" => consumer.pause(&partitions())?,
             "resume" => consumer.resume(&partitions())?,
-            "paused" => seen.note(format!("paused{}", list(&consumer.paused()))),
+            "paused" => seen.record(format!("paused{}", list(&consumer.paused()))),
             "commit" if rest.is_empty() => consumer.commit_sync()?,
-            "commit" => consumer.commit_sync_offsets(&given_offsets(rest))?,
+            "commit" => consumer.commit_sync_offsets(&parse_offsets(rest))?,
             "commit-async" => {
                 let seen = seen.clone();
                 let ack = match rest {
                     [] => consumer.commit_async(),
-                    _ => consumer.commit_async_offsets(&given_offsets(rest)),
+                    _ => consumer.commit_async_offsets(&parse_offsets(rest)),
                 };
-                ack.on_complete(move |_, committed, outcome| seen.note_committed(committed, outcome));
+                ack.on_complete(move |_, committed, outcome| seen.record_committed(committed, outcome));
             }
-            "committed" => seen.note(format!("finds {}", offsets(consumer.committed(&partitions())?))),
+            "committed" => seen.record(format!("finds {}", offsets(consumer.committed(&partitions())?))),
             "wakeup" => consumer.waker().wake(),
             _ => panic!("unknown consumer step {verb}"),
         }
@@ -114,7 +114,7 @@ impl Member {
     /// Polls until `count` records have arrived. If `count` is 0, polls for a short time in which none should arrive.
     fn poll(&mut self, count: usize) -> Result<()> {
         let mut read: BTreeMap<TopicPartition, String> = BTreeMap::new();
-        let (mut found, mut patience) = (0, Patience::new());
+        let (mut found, mut timer) = (0, QuietTimer::new());
         let outcome = loop {
             let records = match self.consumer.as_mut().unwrap().poll(POLL) {
                 Ok(records) => records,
@@ -125,51 +125,51 @@ impl Member {
                 *read.entry(record.topic_partition().clone()).or_default() += &format!(" {}:{value}", record.offset());
             }
             found += records.len();
-            let is_over = if count == 0 { patience.is_quiet(0) } else { count <= found };
-            if is_over || patience.has_ended() {
+            let is_over = if count == 0 { timer.is_quiet(0) } else { count <= found };
+            if is_over || timer.has_timed_out() {
                 break Ok(());
             }
         };
         for (partition, values) in read {
-            self.seen.note(format!("reads {partition}{values}"));
+            self.seen.record(format!("reads {partition}{values}"));
         }
         outcome
     }
 
     /// Polls until `event` has been observed.
     fn wait_for(&mut self, event: &str) {
-        let patience = Patience::new();
-        while !self.seen.has(event) && !patience.has_ended() {
-            self.poll_and_give_back();
+        let timer = QuietTimer::new();
+        while !self.seen.has(event) && !timer.has_timed_out() {
+            self.poll_and_rewind();
         }
     }
 
     /// Polls for a short time, after which the consumer has joined and the group waits for its other members.
     fn join(&mut self) {
-        let mut patience = Patience::new();
-        while !patience.is_quiet(0) {
-            self.poll_and_give_back();
+        let mut timer = QuietTimer::new();
+        while !timer.is_quiet(0) {
+            self.poll_and_rewind();
         }
     }
 
     /// Polls once, and seeks back so that no position changes.
-    pub(crate) fn poll_and_give_back(&mut self) {
+    pub(crate) fn poll_and_rewind(&mut self) {
         let consumer = self.consumer.as_mut().unwrap();
         match consumer.poll(POLL) {
-            Ok(records) => give_back(consumer, &records),
-            Err(error) => self.seen.note_error(&error),
+            Ok(records) => rewind(consumer, &records),
+            Err(error) => self.seen.record_error(&error),
         }
     }
 }
 
-fn give_back(consumer: &mut Consumer, records: &ConsumerRecords) {
+fn rewind(consumer: &mut Consumer, records: &ConsumerRecords) {
     for (partition, records) in records.partitions() {
         consumer.seek(partition, records.iter().next().unwrap().offset()).unwrap();
     }
 }
 
 /// Parses offsets such as `t-0=2 t-1=3:metadata`.
-fn given_offsets(words: &[&str]) -> Vec<(TopicPartition, OffsetAndMetadata)> {
+fn parse_offsets(words: &[&str]) -> Vec<(TopicPartition, OffsetAndMetadata)> {
     let offset = |word: &&str| {
         let (name, offset) = word.split_once('=').unwrap();
         let (offset, metadata) = offset.split_once(':').unwrap_or((offset, ""));

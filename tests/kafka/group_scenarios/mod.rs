@@ -10,7 +10,7 @@ mod runner;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use runner::Story;
+use runner::ScenarioRunner;
 
 /// Intentional differences from Kafka: the script, a part of Kafka's transcript, and thalweg's version of that part.
 const DIFFERENCES: &[(&str, &str, &str)] = &[
@@ -109,7 +109,7 @@ fn compare(name: &str) {
         );
         expected = expected.replace(kafkas, ours);
     }
-    let seen = Story::new().run(&read("txt"));
+    let seen = ScenarioRunner::new().run(&read("txt"));
     assert!(seen == expected, "thalweg's transcript (+) differs from Kafka's (-):\n{}", difference(&expected, &seen));
 }
 

@@ -13,10 +13,10 @@ use super::runner::{offsets, partition};
 
 /// A consumer's event log, which is also its rebalance listener.
 #[derive(Clone, Default)]
-pub(crate) struct Seen(Arc<Mutex<Events>>);
+pub(crate) struct EventLog(Arc<Mutex<EventLogState>>);
 
 #[derive(Default)]
-struct Events {
+struct EventLogState {
     /// The events of the current step.
     events: Vec<String>,
     count: usize,
@@ -27,7 +27,7 @@ struct Events {
     reactions: BTreeMap<String, Vec<String>>,
 }
 
-impl Seen {
+impl EventLog {
     /// Removes and returns the events of the current step.
     pub(crate) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.lock().events)
@@ -54,35 +54,35 @@ impl Seen {
         self.lock().reactions.insert(event.to_owned(), reaction);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Events> {
+    fn lock(&self) -> MutexGuard<'_, EventLogState> {
         self.0.lock().unwrap()
     }
 
     /// Returns the listener for a new subscription.
-    pub(crate) fn listener(&self) -> Seen {
+    pub(crate) fn listener(&self) -> EventLog {
         self.lock().has_joined = false;
         self.clone()
     }
 
-    pub(crate) fn note(&self, event: String) {
+    pub(crate) fn record(&self, event: String) {
         let mut seen = self.lock();
         seen.count += 1;
         seen.events.push(event);
     }
 
     /// Records an error, unless it repeats the previous event. Some errors recur on every poll.
-    pub(crate) fn note_error(&self, error: &Error) {
+    pub(crate) fn record_error(&self, error: &Error) {
         let event = format!("error {}", name_of(error));
         if self.lock().events.last() != Some(&event) {
-            self.note(event);
+            self.record(event);
         }
     }
 
-    pub(crate) fn note_position(&self, partition: &TopicPartition, position: Offset) {
-        self.note(format!("is at {partition}={position}"));
+    pub(crate) fn record_position(&self, partition: &TopicPartition, position: Offset) {
+        self.record(format!("is at {partition}={position}"));
     }
 
-    pub(crate) fn note_committed(&self, committed: &[(TopicPartition, OffsetAndMetadata)], outcome: Result<()>) {
+    pub(crate) fn record_committed(&self, committed: &[(TopicPartition, OffsetAndMetadata)], outcome: Result<()>) {
         let event = match outcome {
             Ok(()) => {
                 let committed: BTreeMap<_, _> = committed.iter().cloned().collect();
@@ -90,11 +90,11 @@ impl Seen {
             }
             Err(error) => format!("commit failed {}", name_of(&error)),
         };
-        self.note(event);
+        self.record(event);
     }
 
     /// Records a listener call, and performs the reaction that the script set for it.
-    fn told(&self, event: &str, rebalance: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
+    fn on_event(&self, event: &str, rebalance: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
         let mut seen = self.lock();
         let last = format!("assigned{}", list(&seen.added));
         // Merge consecutive assignments, because the number of rebalance rounds depends on timing.
@@ -118,7 +118,7 @@ impl Seen {
             ["commit"] => rebalance.commit_sync(),
             ["position", name] => {
                 let name = partition(name);
-                rebalance.position(&name).map(|position| self.note_position(&name, position))
+                rebalance.position(&name).map(|position| self.record_position(&name, position))
             }
             ["seek", name, offset] => rebalance.seek(&partition(name), offset.parse::<Offset>().unwrap()),
             ["wait", millis] => {
@@ -128,19 +128,19 @@ impl Seen {
             _ => panic!("unknown listener reaction {reaction:?}"),
         };
         if let Err(error) = outcome {
-            self.note_error(&error);
+            self.record_error(&error);
         }
         Ok(())
     }
 }
 
-impl RebalanceListener for Seen {
+impl RebalanceListener for EventLog {
     fn on_partitions_revoked(
         &mut self,
         rebalance: &mut Rebalance<'_>,
         partitions: &[TopicPartition],
     ) -> ListenerResult {
-        self.told("revoked", rebalance, partitions)
+        self.on_event("revoked", rebalance, partitions)
     }
 
     fn on_partitions_assigned(
@@ -148,11 +148,11 @@ impl RebalanceListener for Seen {
         rebalance: &mut Rebalance<'_>,
         partitions: &[TopicPartition],
     ) -> ListenerResult {
-        self.told("assigned", rebalance, partitions)
+        self.on_event("assigned", rebalance, partitions)
     }
 
     fn on_partitions_lost(&mut self, rebalance: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
-        self.told("lost", rebalance, partitions)
+        self.on_event("lost", rebalance, partitions)
     }
 }
 

@@ -29,7 +29,7 @@ const BROKER: &[(&str, &str)] = &[
 ];
 
 /// A broker, its consumers, and the transcript of their events.
-pub(crate) struct Story {
+pub(crate) struct ScenarioRunner {
     /// Declared before the broker, so that the consumers are dropped first.
     members: BTreeMap<String, Member>,
     broker: Broker,
@@ -38,16 +38,16 @@ pub(crate) struct Story {
 }
 
 /// A timer for waits that end after a quiet period or at a timeout.
-pub(crate) struct Patience {
-    begun: Instant,
+pub(crate) struct QuietTimer {
+    start: Instant,
     since: Instant,
     seen: usize,
 }
 
-impl Patience {
+impl QuietTimer {
     pub(crate) fn new() -> Self {
         let now = Instant::now();
-        Patience { begun: now, since: now, seen: 0 }
+        QuietTimer { start: now, since: now, seen: 0 }
     }
 
     /// Returns whether the event count `count` has been unchanged for [`QUIET`].
@@ -58,17 +58,17 @@ impl Patience {
         QUIET < self.since.elapsed()
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
-        LIMIT < self.begun.elapsed()
+    pub(crate) fn has_timed_out(&self) -> bool {
+        LIMIT < self.start.elapsed()
     }
 }
 
-impl Story {
+impl ScenarioRunner {
     pub(crate) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let config = BrokerConfig::from_properties(BROKER.iter().copied()).unwrap();
         let broker = Broker::open_with(dir.path(), config).unwrap();
-        Story { members: BTreeMap::new(), broker, _dir: dir, transcript: String::new() }
+        ScenarioRunner { members: BTreeMap::new(), broker, _dir: dir, transcript: String::new() }
     }
 
     /// Runs `script` and returns the transcript.
@@ -109,7 +109,7 @@ impl Story {
             }
             "wait" => thread::sleep(Duration::from_millis(rest[0].parse().unwrap())),
             "committed" => self.committed(rest[0], rest[1]),
-            "settle" => self.settle(rest),
+            "settle" => self.poll_until_stable(rest),
             _ => panic!("unknown step {verb}"),
         }
     }
@@ -132,24 +132,24 @@ impl Story {
 
     /// Polls the consumers in `goals` (`NAME=COUNT`) in turn, until each has that many partitions and no more events
     /// occur.
-    fn settle(&mut self, goals: &[&str]) {
+    fn poll_until_stable(&mut self, goals: &[&str]) {
         let goals: Vec<(&str, usize)> = goals
             .iter()
             .map(|goal| goal.split_once('=').unwrap())
             .map(|(name, count)| (name, count.parse().unwrap()))
             .collect();
-        let mut patience = Patience::new();
+        let mut timer = QuietTimer::new();
         loop {
             for (name, _) in &goals {
-                self.members.get_mut(*name).unwrap().poll_and_give_back();
+                self.members.get_mut(*name).unwrap().poll_and_rewind();
             }
             let members = || goals.iter().map(|(name, count)| (&self.members[*name], *count));
-            let is_quiet = patience.is_quiet(members().map(|(member, _)| member.events()).sum());
+            let is_quiet = timer.is_quiet(members().map(|(member, _)| member.events()).sum());
             if is_quiet && members().all(|(member, count)| member.has(count)) {
                 return;
             }
-            if patience.has_ended() {
-                return members().for_each(|(member, _)| member.note_unsettled());
+            if timer.has_timed_out() {
+                return members().for_each(|(member, _)| member.record_unsettled());
             }
         }
     }

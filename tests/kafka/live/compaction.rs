@@ -33,7 +33,7 @@ fn write_compacted(directory: &Path) {
     broker.create_topic("stamped", 1, compacted.message_timestamp_type(TimestampType::LogAppendTime)).unwrap();
     commit(&broker, 0);
     broker.close().unwrap();
-    send_ahead(directory);
+    send_future_record(directory);
     for round in 0..ROUNDS {
         let broker = open(directory);
         for (topic, codec) in TOPICS.into_iter().flat_map(|topic| codecs().map(move |codec| (topic, codec))) {
@@ -60,7 +60,7 @@ fn write_compacted(directory: &Path) {
 }
 
 /// Sends a record with the largest timestamp in the log, in a batch that compaction will empty.
-fn send_ahead(directory: &Path) {
+fn send_future_record(directory: &Path) {
     let broker = open(directory);
     let producer = broker.producer(ProducerConfig::new()).unwrap();
     let record = || ProducerRecord::new("twice", "v").key("key 0");
@@ -81,7 +81,7 @@ fn commit(broker: &Broker, offset: i64) {
 }
 
 /// Returns group, topic, partition and offset of every commit that Kafka's coordinator reports.
-fn committed(kafka: &Kafka) -> BTreeSet<[String; 4]> {
+fn committed(kafka: &KafkaBroker) -> BTreeSet<[String; 4]> {
     let tool = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand";
     let arguments = [tool, "--bootstrap-server", &kafka.server(), "--describe", "--all-groups", "--offsets"];
     let output = script("run.sh", &arguments).unwrap();
@@ -107,7 +107,7 @@ fn kafka_reads_compacted_logs_and_compacts_identically() {
     let Some(output) = script("check.sh", &["--gaps", dir.path().to_str().unwrap()]) else { return };
     assert!(output.status.success(), "{}", text(&output));
 
-    let kafka = Kafka::new();
+    let kafka = KafkaBroker::new();
     let (logs, data, port) = (dir.path().to_str().unwrap(), kafka.path("data"), kafka.port.to_string());
     run("adopt.sh", &[logs, &data, &port]).and_then(|()| kafka.list()).unwrap();
     let broker = open(dir.path());
@@ -118,7 +118,7 @@ fn kafka_reads_compacted_logs_and_compacts_identically() {
     });
     assert_eq!(committed(&kafka), expected.collect());
 
-    compact_by_both(&kafka, &broker, dir.path());
+    compact_with_both(&kafka, &broker, dir.path());
     kafka.list().unwrap();
     assert!(compare(&broker, kafka.dir.path(), 1 << 20) > 200);
     for topic in TOPICS.map(|topic| format!("{topic}-0")) {
@@ -128,7 +128,7 @@ fn kafka_reads_compacted_logs_and_compacts_identically() {
 
 /// Restarts Kafka's broker so that it recovers every segment and compacts all topics, and compacts `directory` with
 /// thalweg.
-fn compact_by_both(kafka: &Kafka, broker: &Broker, directory: &Path) {
+fn compact_with_both(kafka: &KafkaBroker, broker: &Broker, directory: &Path) {
     let (data, port) = (kafka.path("data"), kafka.port.to_string());
     run("broker.sh", &["stop", &data]).unwrap();
     let logs = Path::new(&data).join("logs");

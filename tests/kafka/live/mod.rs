@@ -47,12 +47,12 @@ fn check(directory: &Path) -> Option<Output> {
 }
 
 /// A directory and ports for a real Kafka broker, which is stopped on drop.
-struct Kafka {
+struct KafkaBroker {
     dir: tempfile::TempDir,
     port: u16,
 }
 
-impl Kafka {
+impl KafkaBroker {
     /// Finds two consecutive free ports. The second is for the controller.
     fn new() -> Self {
         let pair = |_| {
@@ -60,7 +60,7 @@ impl Kafka {
             let port = first.local_addr().ok()?.port();
             TcpListener::bind(("127.0.0.1", port.checked_add(1)?)).ok().map(|_| port)
         };
-        Kafka { dir: tempfile::tempdir().unwrap(), port: (0..100).find_map(pair).unwrap() }
+        KafkaBroker { dir: tempfile::tempdir().unwrap(), port: (0..100).find_map(pair).unwrap() }
     }
 
     fn path(&self, name: &str) -> String {
@@ -78,7 +78,7 @@ impl Kafka {
     }
 }
 
-impl Drop for Kafka {
+impl Drop for KafkaBroker {
     fn drop(&mut self) {
         if self.dir.path().join("data").exists() {
             let stopped = script("broker.sh", &["stop", &self.path("data")]);
@@ -106,14 +106,14 @@ fn write(directory: &Path) {
     broker.create_topic("dense", 1, rolled.clone().index_interval_bytes(0).preallocate(true)).unwrap();
     broker.create_topic("stamped", 1, rolled.message_timestamp_type(TimestampType::LogAppendTime)).unwrap();
     broker.create_topic("empty", 1, TopicConfig::new()).unwrap();
-    let packed: Vec<_> = codecs().map(|codec| (format!("packed-{codec}"), codec)).collect();
-    for (topic, _) in &packed {
+    let compressed: Vec<_> = codecs().map(|codec| (format!("packed-{codec}"), codec)).collect();
+    for (topic, _) in &compressed {
         broker.create_topic(topic, 1, TopicConfig::new().internal_segment_bytes(20_000)).unwrap();
     }
     let plain =
         [("rolled", 2000), ("dense", 0), ("stamped", 300)].map(|(topic, size)| (topic, size, Compression::None));
-    let packed = packed.iter().map(|(topic, codec)| (topic.as_str(), 2000, *codec));
-    for (topic, batch_size, codec) in plain.into_iter().chain(packed) {
+    let compressed = compressed.iter().map(|(topic, codec)| (topic.as_str(), 2000, *codec));
+    for (topic, batch_size, codec) in plain.into_iter().chain(compressed) {
         let config = ProducerConfig::new().batch_size(batch_size).compression_type(codec);
         let producer = broker.producer(config).unwrap();
         for number in 0..1000i64 {
@@ -168,7 +168,7 @@ fn kafka_dump_tool_detects_corrupt_index() {
 fn kafka_consumer_reads_thalweg_logs() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path());
-    let kafka = Kafka::new();
+    let kafka = KafkaBroker::new();
     let (logs, data, port) = (dir.path().to_str().unwrap(), kafka.path("data"), kafka.port.to_string());
     let Some(()) = run("adopt.sh", &[logs, &data, &port]).and_then(|()| kafka.list()) else { return };
     let broker = Broker::open(dir.path()).unwrap();
@@ -186,7 +186,7 @@ fn kafka_consumer_reads_thalweg_logs() {
 
 #[test]
 fn thalweg_reads_freshly_written_kafka_transactions() {
-    let kafka = Kafka::new();
+    let kafka = KafkaBroker::new();
     let (data, lists, port) = (kafka.path("data"), kafka.path("lists"), kafka.port.to_string());
     // Regenerates the transactions fixture, with new producer ids, timestamps and cleaner passes, and with all of the
     // broker's files.
@@ -201,11 +201,11 @@ fn thalweg_reads_freshly_written_kafka_transactions() {
         }
         broker.close().unwrap();
     }
-    kafka_reads_on_when_thalweg_has_compacted(&kafka, copy.path());
+    assert_kafka_reads_compacted_copy(&kafka, copy.path());
 }
 
 /// Compacts `copy` with thalweg, returns the logs to Kafka's broker, and compares what both read.
-fn kafka_reads_on_when_thalweg_has_compacted(kafka: &Kafka, copy: &Path) {
+fn assert_kafka_reads_compacted_copy(kafka: &KafkaBroker, copy: &Path) {
     assert!(cleaned::compact(copy) > 50);
     let output = script("check.sh", &["--gaps", copy.to_str().unwrap()]).unwrap();
     assert!(output.status.success(), "{}", text(&output));
@@ -251,7 +251,7 @@ fn kafka_reads_thalweg_transactions() {
     if std::env::var_os("THALWEG_LONG").is_none_or(|long| long.is_empty()) {
         return println!("set THALWEG_LONG to also load these logs into a Kafka broker");
     }
-    let (kafka, logs) = (Kafka::new(), dir.path().to_str().unwrap());
+    let (kafka, logs) = (KafkaBroker::new(), dir.path().to_str().unwrap());
     run("check.sh", &[logs]).unwrap();
     run("adopt.sh", &[logs, &kafka.path("data"), &kafka.port.to_string()]).unwrap();
     kafka.list().unwrap();
@@ -260,7 +260,7 @@ fn kafka_reads_thalweg_transactions() {
 
 #[test]
 fn codecs_and_key_partitioning_match_live_kafka_producer() {
-    let kafka = Kafka::new();
+    let kafka = KafkaBroker::new();
     let (data, lists, port) = (kafka.path("data"), kafka.path("lists"), kafka.port.to_string());
     let Some(()) = run("codecs.sh", &[&data, &lists, &port]) else { return };
     let copy = tempfile::tempdir().unwrap();
@@ -269,8 +269,8 @@ fn codecs_and_key_partitioning_match_live_kafka_producer() {
     assert!(broker.recovery().failed.is_empty(), "{}", broker.recovery());
     assert!(compare(&broker, Path::new(&lists), 1 << 20) > 2 * 401);
     let listed = listed(Path::new(&lists));
-    let packed = listed.keys().map(TopicPartition::topic).filter(|topic| !["idempotent", "keys"].contains(topic));
-    for topic in packed {
+    let compressed = listed.keys().map(TopicPartition::topic).filter(|topic| !["idempotent", "keys"].contains(topic));
+    for topic in compressed {
         match read_all(&broker, topic) {
             Ok(read) => assert_eq!(read, (0..RECORDS).map(written).collect::<Vec<_>>(), "{topic}"),
             Err(error) => assert!(is_codec_left_out(&error), "{topic}: {error}"),
@@ -298,7 +298,7 @@ fn live_kafka_reproduces_recorded_group_transcripts() {
         println!("skipped: set THALWEG_KAFKA_GROUPS=1 to run the group scenarios on Kafka");
         return;
     }
-    let kafka = Kafka::new();
+    let kafka = KafkaBroker::new();
     let (data, seen, port) = (kafka.path("data"), kafka.path("seen"), kafka.port.to_string());
     let Some(()) = run("groups.sh", &[&data, &seen, &port]) else { return };
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka/groups");

@@ -11,7 +11,7 @@ use thalweg::{
     TopicConfig, TopicPartition, verify,
 };
 
-use super::{Kafka, run, script, text};
+use super::{KafkaBroker, run, script, text};
 
 /// Runs a Java program in `tests/kafka` and returns its output.
 fn java(program: &str, arguments: &[&str]) -> Option<String> {
@@ -67,7 +67,7 @@ fn assert_taken(take: impl Fn() -> String, expected: &str) {
 
 #[test]
 fn share_groups_migrate_from_kafka_to_thalweg_and_back() {
-    let kafka = Kafka::new();
+    let kafka = KafkaBroker::new();
     let (data, port, server) = (kafka.path("data"), kafka.port.to_string(), kafka.server());
     let start = ["start", &data, &port, "log.retention.ms=-1"];
     let consumers =

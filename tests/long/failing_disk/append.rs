@@ -2,7 +2,7 @@
 
 use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, TopicPartition};
 
-pub(crate) fn to_all(broker: &Broker) -> thalweg::Result<()> {
+pub(crate) fn append_to_all_partitions(broker: &Broker) -> thalweg::Result<()> {
     let producer = broker.producer(ProducerConfig::new().retries(0))?;
     for topic in broker.topics().iter().filter(|topic| !topic.is_internal()) {
         for number in 0..topic.partitions() {

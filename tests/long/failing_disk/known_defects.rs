@@ -1,18 +1,18 @@
 //! Defects that the fault search has found and that are not fixed yet. Remove an entry when its defect is fixed.
 
-use crate::case::{Case, ENOSPC};
+use crate::case::{ENOSPC, FaultCase};
 
-pub(crate) struct Known {
-    pub(crate) what: &'static str,
-    is_it: fn(&Case, &str) -> bool,
+pub(crate) struct KnownDefect {
+    pub(crate) description: &'static str,
+    matches: fn(&FaultCase, &str) -> bool,
 }
 
-pub(crate) const KNOWN: &[Known] = &[Known {
-    what: "a checkpoint is overwritten in place on a full disk, and is corrupt if that write also fails",
-    is_it: |case, wrong| case.for_ever && case.errno == ENOSPC && wrong.contains("it should start within"),
+pub(crate) const KNOWN_DEFECTS: &[KnownDefect] = &[KnownDefect {
+    description: "a checkpoint is overwritten in place on a full disk, and is corrupt if that write also fails",
+    matches: |case, failure| case.is_permanent && case.errno == ENOSPC && failure.contains("it should start within"),
 }];
 
 /// Returns the index of the known defect that explains this failure, if any.
-pub(crate) fn find(case: &Case, wrong: &str) -> Option<usize> {
-    KNOWN.iter().position(|known| (known.is_it)(case, wrong))
+pub(crate) fn find(case: &FaultCase, failure: &str) -> Option<usize> {
+    KNOWN_DEFECTS.iter().position(|known| (known.matches)(case, failure))
 }

@@ -40,6 +40,6 @@ const CAMPAIGN: &str = "THALWEG_FAILING_DISK";
 const ONLY: &str = "THALWEG_FAILING_DISK_ONLY";
 
 /// Creates a temporary directory, in memory if possible.
-fn directory() -> tempfile::TempDir {
+fn temp_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }

@@ -11,7 +11,7 @@ pub(crate) const GROUP: &str = "g";
 
 /// How the process ended, which determines the guarantees that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum CrashKind {
     /// The process was killed, so all acknowledged records must exist.
     Kill,
     /// The power failed, so the records acknowledged as durable must exist.
@@ -28,22 +28,22 @@ pub(crate) enum Presence {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Model {
-    pub(crate) topics: BTreeMap<String, Topic>,
+    pub(crate) topics: BTreeMap<String, TopicModel>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Topic {
+pub(crate) struct TopicModel {
     pub(crate) presence: Presence,
     /// The valid partition counts. The last one is the most recently requested.
     pub(crate) counts: Vec<i32>,
     pub(crate) configs: Vec<TopicConfig>,
     /// Whether every visible record of the topic is durable.
-    pub(crate) shows_durable_only: bool,
-    pub(crate) logs: Vec<Log>,
+    pub(crate) visible_is_durable: bool,
+    pub(crate) logs: Vec<LogModel>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Log {
+pub(crate) struct LogModel {
     /// All values in the order in which they were sent, including failed ones.
     pub(crate) sent: Vec<String>,
     /// The index into `sent` of each acknowledged offset.
@@ -58,32 +58,32 @@ pub(crate) struct Log {
     pub(crate) failed: Option<Offset>,
     /// Whether a sync of this log has failed. The next open then ignores the page cache, and keeps only what is on the
     /// device.
-    pub(crate) has_lost_sync: bool,
+    pub(crate) has_failed_sync: bool,
 }
 
-impl Log {
+impl LogModel {
     /// Returns the offset after the last acknowledged record.
     pub(crate) fn acked_end(&self) -> Offset {
         self.acked.last_key_value().map_or(0, |(offset, _)| offset + 1)
     }
 
-    fn promised(&self, end: End) -> Offset {
-        if end == End::Kill && !self.has_lost_sync { self.acked_end().max(self.durable) } else { self.durable }
+    fn guaranteed_end(&self, end: CrashKind) -> Offset {
+        if end == CrashKind::Kill && !self.has_failed_sync { self.acked_end().max(self.durable) } else { self.durable }
     }
 }
 
 impl Model {
-    pub(crate) fn log(&mut self, name: &TopicPartition) -> &mut Log {
+    pub(crate) fn log(&mut self, name: &TopicPartition) -> &mut LogModel {
         &mut self.topics.get_mut(name.topic()).unwrap().logs[name.partition() as usize]
     }
 
     /// Returns whether no topic is known to exist, so that the whole directory may be missing.
-    pub(crate) fn promises_nothing(&self) -> bool {
+    pub(crate) fn may_be_missing(&self) -> bool {
         self.topics.values().all(|topic| topic.presence != Presence::Yes)
     }
 
     /// Checks the state of `broker` against the model, after the process ended as `end` says.
-    pub(crate) fn check(&self, broker: &Broker, end: End) -> Result<(), String> {
+    pub(crate) fn check(&self, broker: &Broker, end: CrashKind) -> Result<(), String> {
         let recovery = broker.recovery();
         if !recovery.is_whole() || !recovery.adopted.is_empty() {
             return Err(format!("recovery found corruption or imported a topic: {recovery}"));
@@ -113,23 +113,25 @@ impl Model {
             for (number, log) in topic.logs.iter().enumerate().take(found.partitions() as usize) {
                 let name = TopicPartition::new(name.as_str(), number as i32);
                 let partition = broker.partition(&name).map_err(|error| error.to_string())?;
-                log.check(&partition, end).map_err(|wrong| format!("{name}: {wrong}"))?;
+                log.check(&partition, end).map_err(|failure| format!("{name}: {failure}"))?;
                 log.check_committed(committed(broker, &name)?, &partition)
-                    .map_err(|wrong| format!("{name}: {wrong}"))?;
+                    .map_err(|failure| format!("{name}: {failure}"))?;
             }
         }
         Ok(())
     }
 }
 
-impl Log {
-    fn check(&self, partition: &Partition, after: End) -> Result<(), String> {
+impl LogModel {
+    fn check(&self, partition: &Partition, after: CrashKind) -> Result<(), String> {
         let text = |error: thalweg::Error| error.to_string();
         let (start, end) = (partition.log_start().map_err(text)?, partition.log_end().map_err(text)?);
         let high_watermark = partition.high_watermark().map_err(text)?;
-        let (promised, sent) = (self.promised(after), self.sent.len() as Offset);
-        if !(promised..=sent).contains(&end) {
-            return Err(format!("the log ends at {end}, but {promised} records were guaranteed and {sent} were sent"));
+        let (guaranteed_end, sent) = (self.guaranteed_end(after), self.sent.len() as Offset);
+        if !(guaranteed_end..=sent).contains(&end) {
+            return Err(format!(
+                "the log ends at {end}, but {guaranteed_end} records were guaranteed and {sent} were sent"
+            ));
         }
         if high_watermark != end {
             return Err(format!("after opening, the high watermark is {high_watermark} and not the log end {end}"));
@@ -156,7 +158,7 @@ impl Log {
     /// Checks that all records in `start..end` are readable, were sent in this order, and are at their acknowledged
     /// offsets.
     pub(crate) fn check_records(&self, partition: &Partition, start: Offset, end: Offset) -> Result<(), String> {
-        let (mut next, mut left) = (start, 0);
+        let (mut next, mut search_from) = (start, 0);
         while next < end {
             let fetched = partition.fetch(next, &FetchOptions::new()).map_err(|error| format!("at {next}: {error}"))?;
             let records = fetched.decode(true).map_err(|error| format!("at {next}: {error}"))?;
@@ -165,8 +167,9 @@ impl Log {
             }
             for record in records.iter() {
                 let value = String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned();
-                let found = self.sent.iter().skip(left).position(|sent| *sent == value).map(|at| at + left);
-                let acked = self.acked.get(&next).filter(|_| next < self.durable || !self.has_lost_sync);
+                let found =
+                    self.sent.iter().skip(search_from).position(|sent| *sent == value).map(|at| at + search_from);
+                let acked = self.acked.get(&next).filter(|_| next < self.durable || !self.has_failed_sync);
                 let is_acked = acked.is_none_or(|sent| Some(*sent) == found);
                 let Some(found) = found.filter(|_| record.offset() == next && is_acked) else {
                     return Err(format!(
@@ -174,7 +177,7 @@ impl Log {
                         record.offset()
                     ));
                 };
-                (next, left) = (next + 1, found + 1);
+                (next, search_from) = (next + 1, found + 1);
             }
         }
         Ok(())
@@ -182,10 +185,10 @@ impl Log {
 }
 
 pub(crate) fn committed(broker: &Broker, name: &TopicPartition) -> Result<Option<Offset>, String> {
-    let look = || {
+    let read_committed = || {
         let consumer = broker.consumer(ConsumerConfig::new().group_id(GROUP).enable_auto_commit(false))?;
         consumer.committed(std::slice::from_ref(name))
     };
-    let committed = look().map_err(|error| format!("committed offsets cannot be read: {error}"))?;
+    let committed = read_committed().map_err(|error| format!("committed offsets cannot be read: {error}"))?;
     Ok(committed[0].1.as_ref().map(OffsetAndMetadata::offset))
 }

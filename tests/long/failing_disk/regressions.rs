@@ -21,7 +21,7 @@ fn send(producer: &Producer, count: usize) -> thalweg::Result<()> {
 }
 
 /// Opens a broker with a single-partition topic that has ten records in several segments.
-fn begin(dir: &Path, durability: Durability) -> (SimulatedDisk, Broker, Producer) {
+fn set_up(dir: &Path, durability: Durability) -> (SimulatedDisk, Broker, Producer) {
     let disk = SimulatedDisk::new();
     let broker = open(&disk, dir);
     Background::of(&broker).create_offsets_topic(1).unwrap();
@@ -47,14 +47,14 @@ fn log_start(broker: &Broker) -> Offset {
 /// open, or the group skips no record.
 #[test]
 fn failed_offsets_replay_does_not_make_group_skip_records() {
-    let dir = crate::directory();
+    let dir = crate::temp_dir();
     let data = dir.path().join("data");
-    let (disk, broker, producer) = begin(&data, Durability::Os);
+    let (disk, broker, producer) = set_up(&data, Durability::Os);
     let config = ConsumerConfig::new().group_id(GROUP).enable_auto_commit(false);
     broker.consumer(config).unwrap().commit_sync_offsets(&[(name(), 10.into())]).unwrap();
     let cut = Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 };
     drop((broker, producer));
-    let mut refused = 0;
+    let mut failed_opens = 0;
     for after in 0..100 {
         let after_cut = dir.path().join(after.to_string());
         disk.cut(&cut).write(&data, &after_cut).unwrap();
@@ -62,24 +62,24 @@ fn failed_offsets_replay_does_not_make_group_skip_records() {
         disk.fail(Fault::of(OperationKind::Open).after(after).errno(EMFILE));
         let opened = disk.open_broker(&after_cut, broker_config());
         disk.heal();
-        refused += usize::from(opened.is_err());
-        let whole = opened.ok().filter(|broker| broker.recovery().is_whole());
-        let broker = whole.unwrap_or_else(|| open(&disk, &after_cut));
+        failed_opens += usize::from(opened.is_err());
+        let intact = opened.ok().filter(|broker| broker.recovery().is_whole());
+        let broker = intact.unwrap_or_else(|| open(&disk, &after_cut));
         send(&broker.producer(ProducerConfig::new().retries(0)).unwrap(), 3).unwrap();
         let (end, committed) = (3, committed(&broker, &name()).unwrap().unwrap());
         assert!(committed <= end, "the group skips records: its offset is {committed}, but the log ends at {end}");
         broker.close().unwrap();
     }
-    assert!(refused > 1, "the replay never failed");
+    assert!(failed_opens > 1, "the replay never failed");
 }
 
 /// The directory sync after a checkpoint's rename fails with ENOSPC. Rewriting the file in place then does not make its
 /// name durable, so the deletion must not be reported as successful unless it survives.
 #[test]
 fn record_deletion_is_durable_or_fails_when_directory_sync_hits_enospc() {
-    let dir = crate::directory();
+    let dir = crate::temp_dir();
     let (data, after) = (dir.path().join("data"), dir.path().join("after"));
-    let (disk, broker, producer) = begin(&data, Durability::Fsync);
+    let (disk, broker, producer) = set_up(&data, Durability::Fsync);
     disk.fail(Fault::of(OperationKind::SyncDir).errno(ENOSPC));
     let deleted = delete_records(&broker, 1); // removes no segment, whose removal would sync the directory
     let cut = Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 };
@@ -94,9 +94,9 @@ fn record_deletion_is_durable_or_fails_when_directory_sync_hits_enospc() {
 /// state.
 #[test]
 fn previous_checkpoint_survives_failed_overwrite_on_full_disk() {
-    let dir = crate::directory();
+    let dir = crate::temp_dir();
     let data = dir.path().join("data");
-    let (disk, broker, producer) = begin(&data, Durability::Fsync);
+    let (disk, broker, producer) = set_up(&data, Durability::Fsync);
     delete_records(&broker, 5).unwrap();
     for kind in [OperationKind::Create, OperationKind::Write] {
         disk.fail(Fault::of(kind).errno(ENOSPC).for_ever());
@@ -114,7 +114,7 @@ fn previous_checkpoint_survives_failed_overwrite_on_full_disk() {
 /// reopen the broker.
 #[test]
 fn permanently_failed_partition_advises_reopening() {
-    let dir = crate::directory();
+    let dir = crate::temp_dir();
     let disk = SimulatedDisk::new();
     let broker = open(&disk, &dir.path().join("data"));
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -128,8 +128,8 @@ fn permanently_failed_partition_advises_reopening() {
 /// The same call succeeds as soon as a file handle is available.
 #[test]
 fn file_handle_exhaustion_is_retriable() {
-    let dir = crate::directory();
-    let (disk, broker, _producer) = begin(&dir.path().join("data"), Durability::Fsync);
+    let dir = crate::temp_dir();
+    let (disk, broker, _producer) = set_up(&dir.path().join("data"), Durability::Fsync);
     disk.fail(Fault::of(OperationKind::Create).errno(EMFILE));
     let create = || broker.create_topic("new", 1, TopicConfig::new());
     let error = create().unwrap_err();

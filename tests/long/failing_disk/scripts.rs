@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use thalweg::{Durability, TopicConfig};
 
-use crate::session::Session;
+use crate::session::FaultSession;
 
 const FSYNC: Durability = Durability::Fsync;
 const OS: Durability = Durability::Os;
 
 pub(crate) struct Script {
     pub(crate) name: &'static str,
-    pub(crate) run: fn(&mut Session<'_>),
+    pub(crate) run: fn(&mut FaultSession<'_>),
 }
 
 pub(crate) const SCRIPTS: &[Script] = &[
@@ -30,7 +30,7 @@ fn config(durability: Durability) -> TopicConfig {
 }
 
 /// Opens the broker and creates one topic for each durability.
-fn begin(session: &mut Session<'_>) {
+fn set_up(session: &mut FaultSession<'_>) {
     session.open();
     session.create_offsets_topic();
     session.create("f", 1, config(FSYNC).preallocate(true), true);
@@ -39,27 +39,27 @@ fn begin(session: &mut Session<'_>) {
 }
 
 /// Creates a new directory, and then sends, commits and flushes.
-fn send(session: &mut Session<'_>) {
+fn send(session: &mut FaultSession<'_>) {
     session.arm();
-    begin(session);
+    set_up(session);
     session.send_and_wait("f", 0, 1, 20);
     session.send_and_wait("i", 0, 2, 20);
     session.send_and_wait("o", 0, 1, 20);
     session.send("o", 0, 1, 20, FSYNC);
     session.send("f", 0, 4, 300, OS);
     session.send("i", 0, 2, 30, FSYNC);
-    session.settle();
+    session.wait_for_acks();
     session.commit("f", 0, 3);
     session.send("i", 0, 2, 10, OS);
     session.run_timers();
     session.flush();
-    session.settle();
+    session.wait_for_acks();
     session.commit("i", 0, 2);
     session.send_and_wait("f", 0, 1, 10);
 }
 
 /// Fills and rolls segments, with and without preallocation.
-fn roll(session: &mut Session<'_>) {
+fn roll(session: &mut FaultSession<'_>) {
     session.open();
     session.create_offsets_topic();
     session.create("f", 1, config(FSYNC), true);
@@ -78,7 +78,7 @@ fn roll(session: &mut Session<'_>) {
 }
 
 /// Creates, alters and deletes topics, and deletes and expires records.
-fn administer(session: &mut Session<'_>) {
+fn administer(session: &mut FaultSession<'_>) {
     let with_retention = || config(FSYNC).retention(Some(Duration::from_secs(60)));
     session.open();
     session.create_offsets_topic();
@@ -93,7 +93,7 @@ fn administer(session: &mut Session<'_>) {
     session.commit("gone", 0, 2);
     session.arm();
     session.delete_records("f", 0, 5);
-    session.retain();
+    session.enforce_retention();
     session.create_partitions("f", 2);
     session.send_and_wait("f", 1, 1, 20);
     session.alter("o", config(FSYNC).preallocate(true));
@@ -102,12 +102,12 @@ fn administer(session: &mut Session<'_>) {
     session.create("new", 1, config(Durability::Interval), false);
     session.send_and_wait("new", 0, 1, 20);
     session.advance(Duration::from_secs(100));
-    session.retain();
+    session.enforce_retention();
     session.send_and_wait("f", 0, 1, 20);
 }
 
 /// Runs periodic checkpoints and time-based segment rolls.
-fn tick(session: &mut Session<'_>) {
+fn tick(session: &mut FaultSession<'_>) {
     let config = |durability| config(durability).segment_age(Duration::from_secs(10)).segment_roll_timer(true);
     session.open();
     session.create_offsets_topic();
@@ -131,8 +131,8 @@ fn tick(session: &mut Session<'_>) {
 }
 
 /// Takes backups between appends.
-fn back_up(session: &mut Session<'_>) {
-    begin(session);
+fn back_up(session: &mut FaultSession<'_>) {
+    set_up(session);
     for topic in ["f", "i", "o"] {
         for _ in 0..2 {
             session.send_and_wait(topic, 0, 3, 400);
@@ -147,8 +147,8 @@ fn back_up(session: &mut Session<'_>) {
 }
 
 /// Closes and reopens the broker twice, with appends in between.
-fn close_and_open(session: &mut Session<'_>) {
-    begin(session);
+fn close_and_open(session: &mut FaultSession<'_>) {
+    set_up(session);
     for topic in ["f", "i", "o"] {
         session.send_and_wait(topic, 0, 3, 400);
     }
@@ -164,8 +164,8 @@ fn close_and_open(session: &mut Session<'_>) {
 }
 
 /// Recovers from a kill that left several segments and an unfinished topic deletion.
-fn open_after_a_kill(session: &mut Session<'_>) {
-    begin(session);
+fn open_after_a_kill(session: &mut FaultSession<'_>) {
+    set_up(session);
     session.create("gone", 2, config(FSYNC), true);
     for topic in ["f", "i", "o", "gone"] {
         for _ in 0..2 {
@@ -182,8 +182,8 @@ fn open_after_a_kill(session: &mut Session<'_>) {
 }
 
 /// Recovers from kills that left a torn batch at the end of a log.
-fn open_after_a_torn_append(session: &mut Session<'_>) {
-    begin(session);
+fn open_after_a_torn_append(session: &mut FaultSession<'_>) {
+    set_up(session);
     session.send_and_wait("f", 0, 3, 100);
     session.send_and_wait("o", 0, 3, 100);
     session.commit("f", 0, 2);

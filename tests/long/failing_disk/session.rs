@@ -6,17 +6,17 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Fault, OperationKind, SimulatedDisk};
 use thalweg::{Ack, Broker, BrokerConfig, Durability, Error, ErrorKind, Producer, ProducerConfig, TopicPartition};
 
-use crate::case::Case;
-use crate::model::{Log, Model, Presence, Topic};
+use crate::case::FaultCase;
+use crate::model::{LogModel, Model, Presence, TopicModel};
 
 pub(crate) const MS: Duration = Duration::from_millis(1);
 
 /// A broker on a failing simulated disk, with the model of what it has acknowledged.
-pub(crate) struct Session<'a> {
+pub(crate) struct FaultSession<'a> {
     pub(crate) disk: SimulatedDisk,
     pub(crate) dir: PathBuf,
     pub(crate) model: Model,
-    pub(crate) case: &'a Case,
+    pub(crate) case: &'a FaultCase,
     pub(crate) open: Option<(Broker, Producer)>,
     /// The number of disk operations and the model at the end of the first step that had an error.
     pub(crate) snapshot: Option<(usize, Model)>,
@@ -26,7 +26,7 @@ pub(crate) struct Session<'a> {
     pub(crate) steps: usize,
     /// All errors since the fault was armed.
     pub(crate) errors: Vec<Error>,
-    pub(crate) wrong: Vec<String>,
+    pub(crate) violations: Vec<String>,
     /// Additional faults to arm, which are used to count operations.
     pub(crate) on_arm: Vec<Fault>,
     /// The acknowledgements that have not been waited for, with their partition and record index.
@@ -44,9 +44,9 @@ pub(crate) fn partition(topic: &str, number: i32) -> TopicPartition {
     TopicPartition::new(topic, number)
 }
 
-impl<'a> Session<'a> {
-    pub(crate) fn new(disk: SimulatedDisk, dir: &Path, case: &'a Case) -> Self {
-        Session {
+impl<'a> FaultSession<'a> {
+    pub(crate) fn new(disk: SimulatedDisk, dir: &Path, case: &'a FaultCase) -> Self {
+        FaultSession {
             disk,
             dir: dir.to_owned(),
             model: Model::default(),
@@ -56,7 +56,7 @@ impl<'a> Session<'a> {
             backups: Vec::new(),
             steps: 0,
             errors: Vec::new(),
-            wrong: Vec::new(),
+            violations: Vec::new(),
             on_arm: Vec::new(),
             pending: Vec::new(),
             is_armed: false,
@@ -86,46 +86,50 @@ impl<'a> Session<'a> {
         }
         self.steps += 1;
         run(self);
-        self.note_visible();
+        self.record_visible_as_durable();
         if !self.errors.is_empty() && self.snapshot.is_none() {
             self.snapshot = Some((self.disk.operations(), self.model.clone()));
         }
     }
 
     /// Records the error of a call, and a violation if the error does not fit the injected fault.
-    pub(crate) fn failed(&mut self, call: &str, error: Error) {
-        if let Err(wrong) = self.case.is_sensible(&error, self.errors.is_empty()) {
-            self.wrong.push(format!("{call}: {wrong}: {error:?}"));
+    pub(crate) fn record_error(&mut self, call: &str, error: Error) {
+        if let Err(violation) = self.case.check_error(&error, self.errors.is_empty()) {
+            self.violations.push(format!("{call}: {violation}: {error:?}"));
         }
         self.errors.push(error);
     }
 
     /// Runs a call, and retries it once after an error. After a single fault, the retry must succeed, unless a
     /// partition has failed. A backup whose final sync failed is also exempt, because its target then already exists.
-    pub(crate) fn twice<T>(&mut self, call: &str, mut run: impl FnMut(&Broker) -> thalweg::Result<T>) -> Option<T> {
+    pub(crate) fn call_with_retry<T>(
+        &mut self,
+        call: &str,
+        mut run: impl FnMut(&Broker) -> thalweg::Result<T>,
+    ) -> Option<T> {
         let error = match run(self.broker()?) {
             Ok(done) => return Some(done),
             Err(error) => error,
         };
-        self.failed(call, error);
+        self.record_error(call, error);
         match run(self.broker()?) {
             Ok(done) => Some(done),
             Err(error) => {
-                let is_there = call == "back up" && error.to_string().ends_with("directory not empty");
+                let target_exists = call == "back up" && error.to_string().ends_with("directory not empty");
                 let is_read_only = self.broker()?.stats().read_only_partitions > 0;
-                if self.case.is_over_after_one() && !is_there && !is_read_only {
-                    self.wrong.push(format!("{call} failed again on retry: {error:?}"));
+                if self.case.is_single_failure() && !target_exists && !is_read_only {
+                    self.violations.push(format!("{call} failed again on retry: {error:?}"));
                 }
-                self.failed(call, error);
+                self.record_error(call, error);
                 None
             }
         }
     }
 
     /// Records the visible records as durable in topics that have always required fsync.
-    fn note_visible(&mut self) {
+    fn record_visible_as_durable(&mut self) {
         let Some((broker, _)) = &self.open else { return };
-        for (name, topic) in self.model.topics.iter_mut().filter(|(_, topic)| topic.shows_durable_only) {
+        for (name, topic) in self.model.topics.iter_mut().filter(|(_, topic)| topic.visible_is_durable) {
             for (number, log) in topic.logs.iter_mut().enumerate() {
                 let end = broker.partition(&partition(name, number as i32)).and_then(|found| found.high_watermark());
                 log.durable = log.durable.max(end.unwrap_or(0));
@@ -135,7 +139,7 @@ impl<'a> Session<'a> {
 
     pub(crate) fn open(&mut self) {
         self.step(|session| {
-            for is_again in [false, true] {
+            for is_retry in [false, true] {
                 match session.disk.open_broker(&session.dir, broker_config()) {
                     Ok(broker) if broker.recovery().is_whole() => {
                         let config = ProducerConfig::new().retries(0).linger(5 * MS).batch_size(700);
@@ -147,19 +151,19 @@ impl<'a> Session<'a> {
                     Ok(broker) => {
                         let report = broker.recovery().clone();
                         let damage = report.partitions.into_iter().filter_map(|partition| partition.damage);
-                        let failed: Vec<_> = report.failed.into_iter().chain(damage).collect();
-                        for error in failed {
-                            session.failed("open", error);
+                        let record_error: Vec<_> = report.failed.into_iter().chain(damage).collect();
+                        for error in record_error {
+                            session.record_error("open", error);
                         }
                     }
-                    Err(error) => session.failed("open", error),
+                    Err(error) => session.record_error("open", error),
                 }
-                let is_of_sync = session.case.is_of_syncs();
+                let can_fail_sync = session.case.can_fail_sync();
                 for log in session.logs() {
-                    log.has_lost_sync |= is_of_sync;
+                    log.has_failed_sync |= can_fail_sync;
                 }
-                if is_again && session.case.is_over_after_one() {
-                    session.wrong.push(format!("the open failed again on retry: {:?}", session.errors.last()));
+                if is_retry && session.case.is_single_failure() {
+                    session.violations.push(format!("the open failed again on retry: {:?}", session.errors.last()));
                 }
             }
         });
@@ -168,23 +172,23 @@ impl<'a> Session<'a> {
     /// Removes from the model the records that recovery dropped after a failed sync.
     fn forget_lost(&mut self, broker: &Broker) {
         for (name, topic) in &mut self.model.topics {
-            for (number, log) in topic.logs.iter_mut().enumerate().filter(|(_, log)| log.has_lost_sync) {
+            for (number, log) in topic.logs.iter_mut().enumerate().filter(|(_, log)| log.has_failed_sync) {
                 if let Ok(found) = broker.partition(&partition(name, number as i32)) {
                     let _ = log.acked.split_off(&found.log_end().unwrap());
-                    log.has_lost_sync = false;
+                    log.has_failed_sync = false;
                 }
             }
         }
     }
 
-    pub(crate) fn topic(&mut self, name: &str) -> &mut Topic {
+    pub(crate) fn topic(&mut self, name: &str) -> &mut TopicModel {
         self.model.topics.get_mut(name).unwrap()
     }
 
     /// Returns whether the broker is open and the topic is known to exist.
-    pub(crate) fn has(&self, name: &str) -> bool {
-        let is_there = |topic: &Topic| topic.presence == Presence::Yes;
-        self.open.is_some() && self.model.topics.get(name).is_some_and(is_there)
+    pub(crate) fn has_topic(&self, name: &str) -> bool {
+        let exists = |topic: &TopicModel| topic.presence == Presence::Yes;
+        self.open.is_some() && self.model.topics.get(name).is_some_and(exists)
     }
 
     pub(crate) fn advance(&mut self, by: Duration) {
@@ -218,7 +222,7 @@ impl<'a> Session<'a> {
 
     pub(crate) fn back_up(&mut self) {
         self.step(|session| {
-            session.settle_now();
+            session.wait_for_acks_now();
             let mut model = session.model.clone();
             let Some((broker, _)) = &session.open else { return };
             for (name, topic) in &mut model.topics {
@@ -229,7 +233,7 @@ impl<'a> Session<'a> {
                 }
             }
             let path = session.dir.with_file_name(format!("backup-{}", session.backups.len()));
-            if session.twice("back up", |broker| broker.checkpoint(&path)).is_some() {
+            if session.call_with_retry("back up", |broker| broker.checkpoint(&path)).is_some() {
                 session.backups.push((path, model));
             }
         });
@@ -237,7 +241,7 @@ impl<'a> Session<'a> {
 
     pub(crate) fn close(&mut self) {
         self.step(|session| {
-            session.settle_now();
+            session.wait_for_acks_now();
             let Some((broker, producer)) = session.open.take() else { return };
             drop(producer);
             match broker.close() {
@@ -248,14 +252,14 @@ impl<'a> Session<'a> {
                 }
                 Err(error) => {
                     // `close` returns only its first error, so the sync of any log may have failed.
-                    let is_of_sync = session.case.is_of_syncs();
+                    let can_fail_sync = session.case.can_fail_sync();
                     for log in session.logs() {
-                        log.has_lost_sync |= is_of_sync;
+                        log.has_failed_sync |= can_fail_sync;
                     }
-                    session.failed("close", error);
+                    session.record_error("close", error);
                 }
             }
-            session.has_ended();
+            session.reset_failures();
         });
     }
 
@@ -265,17 +269,17 @@ impl<'a> Session<'a> {
         self.pending.clear();
         self.open = None;
         self.disk.restart();
-        self.has_ended();
+        self.reset_failures();
     }
 
-    fn has_ended(&mut self) {
+    fn reset_failures(&mut self) {
         self.offsets_failed = false;
         for log in self.logs() {
             log.failed = None;
         }
     }
 
-    fn logs(&mut self) -> impl Iterator<Item = &mut Log> {
+    fn logs(&mut self) -> impl Iterator<Item = &mut LogModel> {
         self.model.topics.values_mut().flat_map(|topic| &mut topic.logs)
     }
 
@@ -287,7 +291,7 @@ impl<'a> Session<'a> {
         self.send_and_wait(topic, number, 1, 100);
         assert_eq!(self.errors.len(), 1, "{:?}", self.errors);
         self.kill();
-        self.forget_errors();
+        self.clear_errors();
     }
 
     /// Kills the process during a topic deletion.
@@ -296,55 +300,57 @@ impl<'a> Session<'a> {
         self.disk.fail(Fault::of(OperationKind::Remove).for_ever());
         self.delete(name);
         self.kill();
-        self.forget_errors();
+        self.clear_errors();
     }
 
-    fn forget_errors(&mut self) {
+    fn clear_errors(&mut self) {
         self.disk.heal();
         self.errors.clear();
-        self.wrong.clear();
+        self.violations.clear();
         self.snapshot = None;
     }
 
     /// Continues after the workload on a healthy disk. Each partition must either accept a record or report its
     /// failure, and all visible records must be readable.
-    pub(crate) fn go_on(&mut self) -> Result<(), String> {
-        self.settle_now();
-        let (names, before) = (self.names(), self.errors.len());
+    pub(crate) fn continue_after_healing(&mut self) -> Result<(), String> {
+        self.wait_for_acks_now();
+        let (partitions, before) = (self.partitions(), self.errors.len());
         if let Some(broker) = self.broker() {
             let panics = broker.stats().background_panics;
             if panics > 0 {
                 return Err(format!("{panics} panics on background threads"));
             }
         }
-        for name in &names {
+        for name in &partitions {
             self.send_now(name, 1, 40, Durability::Os);
-            self.settle_now();
+            self.wait_for_acks_now();
         }
-        if let Some(name) = names.first() {
+        if let Some(name) = partitions.first() {
             self.commit_now(name, 1);
         }
-        if self.case.is_gentle() && self.errors.len() > before {
+        if self.case.is_resource_shortage() && self.errors.len() > before {
             return Err(format!("calls still fail after the shortage has ended: {:?}", &self.errors[before..]));
         }
         if let Some(error) = self.errors[before..].iter().find(|error| matches!(error.kind(), ErrorKind::Io { .. })) {
-            self.wrong.push(format!("a permanent failure is reported as a plain I/O error, without advice: {error:?}"));
+            self.violations
+                .push(format!("a permanent failure is reported as a plain I/O error, without advice: {error:?}"));
         }
         let Some(broker) = self.broker() else { return Ok(()) };
-        for name in &names {
+        for name in &partitions {
             let found = broker.partition(name).map_err(|error| error.to_string())?;
             let range = || Ok((found.log_start()?, found.high_watermark()?));
             let (start, end) = range().map_err(|error: Error| error.to_string())?;
             let log = &self.model.topics[name.topic()].logs[name.partition() as usize];
-            log.check_records(&found, start, end).map_err(|wrong| format!("in the running broker, {name}: {wrong}"))?;
+            log.check_records(&found, start, end)
+                .map_err(|failure| format!("in the running broker, {name}: {failure}"))?;
         }
-        self.wrong.first().map_or(Ok(()), |wrong| Err(wrong.clone()))
+        self.violations.first().map_or(Ok(()), |failure| Err(failure.clone()))
     }
 
     /// Returns all partitions of the topics that are known to exist.
-    pub(crate) fn names(&self) -> Vec<TopicPartition> {
+    pub(crate) fn partitions(&self) -> Vec<TopicPartition> {
         let Some(broker) = self.broker() else { return Vec::new() };
-        let topics = broker.topics().into_iter().filter(|topic| self.has(topic.name()));
+        let topics = broker.topics().into_iter().filter(|topic| self.has_topic(topic.name()));
         topics.flat_map(|topic| (0..topic.partitions()).map(move |at| partition(topic.name(), at))).collect()
     }
 }

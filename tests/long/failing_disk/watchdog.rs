@@ -14,18 +14,18 @@ const TICKS_MAX: usize = 20;
 
 /// Monitors the workers, and aborts the process if one of them hangs.
 pub(crate) struct Watchdog {
-    tell: Mutex<Sender<(usize, Option<String>)>>,
+    sender: Mutex<Sender<(usize, Option<String>)>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Watchdog {
     pub(crate) fn new(workers: usize) -> Self {
-        let (tell, told) = mpsc::channel::<(usize, Option<String>)>();
+        let (sender, receiver) = mpsc::channel::<(usize, Option<String>)>();
         let thread = thread::spawn(move || {
             let mut running: Vec<Option<(usize, String)>> = vec![None; workers];
             let mut ticked = now();
             loop {
-                match told.recv_timeout(TICK) {
+                match receiver.recv_timeout(TICK) {
                     Ok((worker, case)) => running[worker] = case.map(|case| (0, case)),
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
@@ -34,7 +34,7 @@ impl Watchdog {
                     continue;
                 }
                 ticked = now();
-                for (worker, case) in told.try_iter() {
+                for (worker, case) in receiver.try_iter() {
                     running[worker] = case.map(|case| (0, case));
                 }
                 for (ticks, case) in running.iter_mut().flatten() {
@@ -46,21 +46,21 @@ impl Watchdog {
                 }
             }
         });
-        Watchdog { tell: Mutex::new(tell), thread: Some(thread) }
+        Watchdog { sender: Mutex::new(sender), thread: Some(thread) }
     }
 
     /// Runs a case for a worker while the watchdog monitors it.
     pub(crate) fn watch<T>(&self, worker: usize, case: String, run: impl FnOnce() -> T) -> T {
-        self.tell.lock().unwrap().send((worker, Some(case))).unwrap();
+        self.sender.lock().unwrap().send((worker, Some(case))).unwrap();
         let outcome = run();
-        self.tell.lock().unwrap().send((worker, None)).unwrap();
+        self.sender.lock().unwrap().send((worker, None)).unwrap();
         outcome
     }
 }
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        *self.tell.lock().unwrap() = mpsc::channel().0; // disconnects the channel, which stops the thread
+        *self.sender.lock().unwrap() = mpsc::channel().0; // disconnects the channel, which stops the thread
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }

@@ -3,20 +3,20 @@
 use thalweg::simulation::Background;
 use thalweg::{Consumer, ConsumerConfig, Error, ErrorKind, GroupState, Offset, TopicPartition};
 
-use crate::member::Member;
-use crate::model::{GROUPS, Moment, topic_of};
-use crate::world::{Checked, World};
+use crate::member::StormConsumer;
+use crate::model::{GROUPS, TimeRange, topic_of};
+use crate::world::{CheckResult, Storm};
 
-impl World {
+impl Storm {
     /// Records in the model that a consumer with auto-commit may commit its positions during its next call, if the
     /// group would accept that.
-    pub(crate) fn expect_automatic(&mut self, member: &Member) {
+    pub(crate) fn allow_auto_commit(&mut self, member: &StormConsumer) {
         let now = self.now();
-        if member.is_automatic && member.may_commit(self.broker()) {
+        if member.auto_commits && member.may_commit(self.broker()) {
             for (partition, position) in &member.positions {
                 let commits = self.commits.get_mut(&(member.group, partition.clone())).unwrap();
-                if member.is_alone || commits.owner == Some(member.number) {
-                    commits.may_come(*position, now);
+                if member.is_manually_assigned || commits.owner == Some(member.number) {
+                    commits.add_possible(*position, now);
                 }
             }
         }
@@ -28,30 +28,30 @@ impl World {
         slot: usize,
         is_awaited: bool,
         commit: impl FnOnce(&mut Consumer, &[(TopicPartition, Offset)]) -> thalweg::Result<()>,
-    ) -> Checked {
+    ) -> CheckResult {
         let Some(member) = &self.members[slot] else { return Ok(()) };
         let assignment = member.consumer.assignment(); // may be empty during a rebalance
         let positions = member.positions.clone().into_iter();
         let offsets: Vec<_> = positions.filter(|(partition, _)| assignment.contains(partition)).collect();
-        self.commit_these(slot, is_awaited, &offsets, commit)
+        self.commit_offsets(slot, is_awaited, &offsets, commit)
     }
 
-    pub(crate) fn commit_back(&mut self, slot: usize) -> Checked {
+    pub(crate) fn commit_earlier_offset(&mut self, slot: usize) -> CheckResult {
         let Some(member) = self.members[slot].as_ref().filter(|member| !member.is_outdated) else { return Ok(()) };
         let half = member.positions.iter().next().map(|(partition, position)| (partition.clone(), position / 2));
-        self.commit_these(slot, true, half.as_slice(), |consumer, offsets| {
+        self.commit_offsets(slot, true, half.as_slice(), |consumer, offsets| {
             let offsets: Vec<_> = offsets.iter().map(|(name, offset)| (name.clone(), (*offset).into())).collect();
             consumer.commit_sync_offsets(&offsets)
         })
     }
 
-    fn commit_these(
+    fn commit_offsets(
         &mut self,
         slot: usize,
         is_awaited: bool,
         offsets: &[(TopicPartition, Offset)],
         commit: impl FnOnce(&mut Consumer, &[(TopicPartition, Offset)]) -> thalweg::Result<()>,
-    ) -> Checked {
+    ) -> CheckResult {
         let Some(mut member) = self.members[slot].take() else { return Ok(()) };
         let now = self.now();
         let (may_commit, is_missing) = (member.may_commit(self.broker()), self.is_missing(&member));
@@ -62,30 +62,30 @@ impl World {
             Ok(()) => {
                 for (partition, offset) in offsets {
                     let commits = self.commits.get_mut(&(member.group, partition.clone())).unwrap();
-                    if !member.is_alone && commits.owner != Some(member.number) {
+                    if !member.is_manually_assigned && commits.owner != Some(member.number) {
                         return Err(format!(
                             "consumer {} committed {partition}, whose owner is {:?}",
                             member.number, commits.owner
                         ));
                     }
-                    if !is_awaited && self.trouble.is_some() {
-                        commits.may_come(*offset, now);
+                    if !is_awaited && self.disk_fault.is_some() {
+                        commits.add_possible(*offset, now);
                         continue;
                     }
-                    commits.came(*offset, now);
+                    commits.add_certain(*offset, now);
                     if is_awaited {
-                        commits.settle();
+                        commits.mark_durable();
                     }
                 }
             }
             Err(error) => match cause(&error) {
                 ErrorKind::FencedInstanceId { .. } => return Ok(()),
                 ErrorKind::UnknownTopicOrPartition { .. } | ErrorKind::InconsistentTopicId { .. } if is_missing => {}
-                ErrorKind::CommitFailed { .. } if !(member.is_alone && may_commit) => {}
-                ErrorKind::RebalanceInProgress { .. } if !member.is_alone => {}
-                kind if self.is_trouble(kind) => {
+                ErrorKind::CommitFailed { .. } if !(member.is_manually_assigned && may_commit) => {}
+                ErrorKind::RebalanceInProgress { .. } if !member.is_manually_assigned => {}
+                kind if self.is_explained_by_fault(kind) => {
                     for (partition, offset) in offsets {
-                        self.commits.get_mut(&(member.group, partition.clone())).unwrap().may_come(*offset, now);
+                        self.commits.get_mut(&(member.group, partition.clone())).unwrap().add_possible(*offset, now);
                     }
                 }
                 _ => return Err(format!("a commit of consumer {} failed: {error}", member.number)),
@@ -95,7 +95,7 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn check_committed(&mut self, is_settled: bool) -> Checked {
+    pub(crate) fn check_committed(&mut self, is_durable: bool) -> CheckResult {
         for (group, name) in GROUPS.iter().enumerate() {
             let observer = self.broker().consumer(ConsumerConfig::new().group_id(*name)).unwrap();
             let partitions: Vec<_> =
@@ -103,7 +103,9 @@ impl World {
             for (partition, committed) in observer.committed(&partitions).map_err(|error| error.to_string())? {
                 let offset = committed.map(|committed| committed.offset());
                 let commits = self.commits.get_mut(&(group, partition.clone())).unwrap();
-                commits.said(offset, is_settled).map_err(|wrong| format!("group {name}, {partition}: {wrong}"))?;
+                commits
+                    .check_reported(offset, is_durable)
+                    .map_err(|violation| format!("group {name}, {partition}: {violation}"))?;
             }
         }
         Ok(())
@@ -111,9 +113,9 @@ impl World {
 
     /// Updates, after a step, when each group last had members. While the disk is failing, the departure of the last
     /// member may not have been recorded.
-    pub(crate) fn note_members(&mut self) {
+    pub(crate) fn track_membership(&mut self) {
         let now = self.now();
-        let moment = if self.trouble.is_some() { Moment::until(now) } else { Moment::at(now) };
+        let moment = if self.disk_fault.is_some() { TimeRange::until(now) } else { TimeRange::at(now) };
         for (group, name) in GROUPS.iter().enumerate() {
             let has_members = self.broker().group(name).is_ok_and(|group| !group.members.is_empty());
             let (had_members, last) = &mut self.had_members[group];
@@ -126,11 +128,11 @@ impl World {
 
     /// Updates when each group last had members, after the process has stopped. The stored membership may predate the
     /// members, or be lost.
-    pub(crate) fn forget_members(&mut self, may_have_lost: bool) {
+    pub(crate) fn track_membership_after_stop(&mut self, may_have_lost: bool) {
         let now = self.now();
         for (had_members, last) in &mut self.had_members {
             if *had_members || may_have_lost {
-                *last = Moment::until(now);
+                *last = TimeRange::until(now);
             }
             *had_members = false;
         }
@@ -138,7 +140,7 @@ impl World {
 
     /// Runs offset expiry in the broker and in the model. An offset that was committed after the last member left ages
     /// from its commit.
-    pub(crate) fn expire_offsets(&mut self) -> Checked {
+    pub(crate) fn expire_offsets(&mut self) -> CheckResult {
         let now = self.now();
         for (group, name) in GROUPS.iter().enumerate() {
             let group_now = self.broker().group(name).ok();
@@ -146,21 +148,21 @@ impl World {
             let in_use: Vec<_> = members.flat_map(|member| &member.assignment).map(topic_of).collect();
             let state = group_now.map_or(GroupState::Empty, |group| group.listing.state);
             for ((_, partition), commits) in self.commits.iter_mut().filter(|((other, _), _)| *other == group) {
-                let is_over = match state {
-                    GroupState::Empty => commits.made.is_over(self.had_members[group].1, now),
+                let is_expired = match state {
+                    GroupState::Empty => commits.last_commit.is_expired(self.had_members[group].1, now),
                     // A member may subscribe to the topic without owning any of its partitions.
                     GroupState::Stable | GroupState::Assigning | GroupState::Reconciling
                         if !in_use.contains(&topic_of(partition)) =>
                     {
-                        commits.made.is_over(Moment::default(), now).filter(|is_over| !is_over)
+                        commits.last_commit.is_expired(TimeRange::default(), now).filter(|is_expired| !is_expired)
                     }
                     _ => Some(false),
                 };
-                commits.expire(is_over.filter(|is_over| !is_over || self.trouble.is_none()));
+                commits.expire(is_expired.filter(|is_expired| !is_expired || self.disk_fault.is_none()));
             }
         }
         match Background::of(self.broker()).expire_offsets() {
-            Err(error) if !self.is_trouble(error.kind()) => Err(format!("offset expiry failed: {error}")),
+            Err(error) if !self.is_explained_by_fault(error.kind()) => Err(format!("offset expiry failed: {error}")),
             _ => Ok(()),
         }
     }

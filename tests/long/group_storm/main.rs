@@ -25,36 +25,36 @@ mod world;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use random::Random;
-use step::{Sort, Step};
-use world::World;
+use step::{ConsumerSpec, StormStep};
+use world::Storm;
 
 /// The number of steps in one storm. In the last step, all consumers poll until the groups have converged.
-const STEPS_OF_ONE: usize = 80;
+const STEPS_PER_STORM: usize = 80;
 
 /// The maximum number of runs for shrinking a failure.
-const ATTEMPTS: usize = 1500;
+const SHRINK_ATTEMPTS: usize = 1500;
 
 fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
 /// Runs `steps` in a new directory, and returns the first violation.
-fn run(steps: &[Step]) -> Result<(), String> {
+fn run(steps: &[StormStep]) -> Result<(), String> {
     let storm = || {
-        let mut world = World::new();
+        let mut world = Storm::new();
         steps.iter().enumerate().try_for_each(|(number, step)| {
-            world.take(*step).map_err(|wrong| format!("step {number}, {step:?}: {wrong}"))
+            world.run_step(*step).map_err(|violation| format!("step {number}, {step:?}: {violation}"))
         })
     };
     catch_unwind(AssertUnwindSafe(storm)).unwrap_or_else(|_| Err("the storm panicked".to_owned()))
 }
 
 /// Removes steps for as long as the run still fails, possibly with a different violation.
-fn shrink(mut steps: Vec<Step>) -> Vec<Step> {
+fn shrink(mut steps: Vec<StormStep>) -> Vec<StormStep> {
     let (mut attempts, mut len) = (0, steps.len() / 2);
     while 0 < len {
         let (mut start, before) = (0, steps.len());
-        while start < steps.len() && attempts < ATTEMPTS {
+        while start < steps.len() && attempts < SHRINK_ATTEMPTS {
             let mut fewer = steps.clone();
             fewer.drain(start..(start + len).min(steps.len()));
             attempts += 1;
@@ -69,15 +69,15 @@ fn shrink(mut steps: Vec<Step>) -> Vec<Step> {
 fn group_invariants_hold_under_random_steps_and_faults() {
     let (seed, steps) = (variable("THALWEG_GROUP_STORM_SEED", 1), variable("THALWEG_GROUP_STORM_STEPS", 6_000));
     println!("THALWEG_GROUP_STORM_SEED={seed}");
-    for seed in seed..seed + steps.div_ceil(STEPS_OF_ONE as u64) {
+    for seed in seed..seed + steps.div_ceil(STEPS_PER_STORM as u64) {
         let mut random = Random(seed);
-        let left_out = u128::from(random.next()) << 64 | u128::from(random.next());
-        let steps = (1..STEPS_OF_ONE).map(|_| Step::any(&mut random, left_out));
-        let storm: Vec<_> = steps.chain([Step::Settle]).collect();
-        if let Err(wrong) = run(&storm) {
+        let disabled_steps = u128::from(random.next()) << 64 | u128::from(random.next());
+        let steps = (1..STEPS_PER_STORM).map(|_| StormStep::any(&mut random, disabled_steps));
+        let storm: Vec<_> = steps.chain([StormStep::Converge]).collect();
+        if let Err(violation) = run(&storm) {
             let fewer = shrink(storm);
             let now = run(&fewer);
-            panic!("THALWEG_GROUP_STORM_SEED={seed}: {wrong}\nwith fewer steps: {now:?}\n{fewer:#?}");
+            panic!("THALWEG_GROUP_STORM_SEED={seed}: {violation}\nwith fewer steps: {now:?}\n{fewer:#?}");
         }
     }
 }
@@ -85,10 +85,17 @@ fn group_invariants_hold_under_random_steps_and_faults() {
 /// Negative control: the checks must detect a commit and a seek that bypass the model.
 #[test]
 fn checks_detect_unmodelled_commit_and_seek() {
-    let begin = [Step::Join(0, Sort::default()), Step::Send(0, 5), Step::Settle, Step::Send(0, 5)];
+    let begin = [
+        StormStep::Join(0, ConsumerSpec::default()),
+        StormStep::Send(0, 5),
+        StormStep::Converge,
+        StormStep::Send(0, 5),
+    ];
     run(&begin).unwrap();
-    for (wrong, expected) in [(Step::CommitUntold(0), "committed"), (Step::SeekUntold(0), "is at")] {
-        let found = run(&[&begin[..], &[wrong, Step::Poll(0)]].concat()).unwrap_err();
+    for (violation, expected) in
+        [(StormStep::UnmodelledCommit(0), "committed"), (StormStep::UnmodelledSeek(0), "is at")]
+    {
+        let found = run(&[&begin[..], &[violation, StormStep::Poll(0)]].concat()).unwrap_err();
         assert!(found.contains(expected), "{found}");
     }
 }

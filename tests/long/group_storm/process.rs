@@ -8,49 +8,55 @@ use thalweg::simulation::{Background, Cut, Fault, SimulatedDisk};
 use thalweg::{Broker, BrokerConfig, Consumer, ErrorKind};
 
 use crate::member::{HEARTBEAT_INTERVAL, SESSION_TIMEOUT};
-use crate::model::{Commits, RETENTION, Trouble};
-use crate::step::{Call, End};
-use crate::world::{Checked, MEMBERS, World};
+use crate::model::{CommitModel, DiskFault, RETENTION};
+use crate::step::{ConsumerCall, StopKind};
+use crate::world::{CheckResult, MEMBERS, Storm};
 
-impl World {
+impl Storm {
     /// Makes the disk fail after `after` operations: once, or with `is_lasting` permanently.
     pub(crate) fn break_disk(&mut self, after: usize, is_lasting: bool) {
         let fault = Fault::any().after(after);
         self.disk.fail(if is_lasting { fault.for_ever() } else { fault });
-        self.begin_trouble(Trouble::Broken);
+        self.start_fault(DiskFault::Broken);
     }
 
     pub(crate) fn fill_disk(&mut self) {
         self.disk.set_capacity(Some(0));
-        self.begin_trouble(Trouble::Full);
+        self.start_fault(DiskFault::Full);
     }
 
-    fn begin_trouble(&mut self, trouble: Trouble) {
-        self.trouble = self.trouble.max(Some(trouble));
-        self.commits.values_mut().for_each(Commits::doubt);
+    fn start_fault(&mut self, trouble: DiskFault) {
+        self.disk_fault = self.disk_fault.max(Some(trouble));
+        self.commits.values_mut().for_each(CommitModel::mark_uncertain);
     }
 
-    pub(crate) fn make_room(&mut self) {
+    pub(crate) fn free_disk_space(&mut self) {
         self.disk.set_capacity(None);
-        let was_full = self.trouble.take_if(|trouble| *trouble == Trouble::Full);
-        self.members.iter_mut().flatten().for_each(|member| member.trouble = member.trouble.max(was_full));
+        let was_full = self.disk_fault.take_if(|trouble| *trouble == DiskFault::Full);
+        self.members.iter_mut().flatten().for_each(|member| member.disk_fault = member.disk_fault.max(was_full));
     }
 
     /// Returns whether the active disk fault is a legitimate cause of `error`.
-    pub(crate) fn is_trouble(&self, error: &ErrorKind) -> bool {
-        self.trouble.is_some_and(|trouble| trouble.explains(error))
+    pub(crate) fn is_explained_by_fault(&self, error: &ErrorKind) -> bool {
+        self.disk_fault.is_some_and(|trouble| trouble.explains(error))
     }
 
     /// Stops the process at the first write of a consumer's call, or with `is_syncing` at its first sync, and then
     /// restarts it. If the call has no such operation, the process stops after it.
-    pub(crate) fn end_within(&mut self, slot: usize, call: Call, is_syncing: bool, end: End) -> Checked {
-        self.begin_trouble(Trouble::Broken);
+    pub(crate) fn restart_during(
+        &mut self,
+        slot: usize,
+        call: ConsumerCall,
+        is_syncing: bool,
+        restart: StopKind,
+    ) -> CheckResult {
+        self.start_fault(DiskFault::Broken);
         let disk = self.disk.clone();
         let held = if is_syncing { disk.hold_syncs() } else { disk.hold_writes() };
         thread::scope(|scope| {
             let called = scope.spawn(|| match call {
-                Call::Poll => self.poll(slot),
-                Call::Commit => self.commit(slot, true, |consumer, _| consumer.commit_sync()),
+                ConsumerCall::Poll => self.poll(slot),
+                ConsumerCall::Commit => self.commit(slot, true, |consumer, _| consumer.commit_sync()),
             });
             while !called.is_finished() && held.waiting() == 0 {
                 thread::yield_now();
@@ -59,32 +65,34 @@ impl World {
             drop(held);
             called.join().unwrap()
         })?;
-        self.end(end);
+        self.restart(restart);
         Ok(())
     }
 
     /// Stops the process in the given way, and reopens the broker.
-    pub(crate) fn end(&mut self, end: End) {
-        if end != End::Close {
+    pub(crate) fn restart(&mut self, restart: StopKind) {
+        if restart != StopKind::Close {
             self.disk.kill();
         }
         for slot in 0..MEMBERS {
-            if end == End::Close { self.leave(slot, Consumer::close) } else { self.members[slot] = None }
+            if restart == StopKind::Close { self.leave(slot, Consumer::close) } else { self.members[slot] = None }
         }
         let broker = self.broker.take().unwrap();
-        if end != End::Close {
+        if restart != StopKind::Close {
             drop(broker);
         } else if let Err(error) = broker.close() {
-            assert!(self.is_trouble(error.kind()), "{error}");
+            assert!(self.is_explained_by_fault(error.kind()), "{error}");
         }
-        self.forget_members(matches!(end, End::CutPower(..)) || self.trouble == Some(Trouble::Broken));
-        if let End::CutPower(survival, seed) = end {
+        self.track_membership_after_stop(
+            matches!(restart, StopKind::CutPower(..)) || self.disk_fault == Some(DiskFault::Broken),
+        );
+        if let StopKind::CutPower(survival, seed) = restart {
             self.cut_power(&Cut { at: self.disk.operations(), survival, seed });
         }
         self.disk.restart();
         self.disk.heal();
         self.disk.set_capacity(None);
-        self.trouble = None;
+        self.disk_fault = None;
         self.broker = Some(open(&self.disk, &self.dir));
     }
 
@@ -98,7 +106,7 @@ impl World {
     }
 
     /// Advances the clock and runs the broker's timers.
-    pub(crate) fn pass(&self, seconds: u32) {
+    pub(crate) fn advance_time(&self, seconds: u32) {
         self.disk.clock().advance(Duration::from_secs(seconds.into()));
         Background::of(self.broker()).run_timers();
     }

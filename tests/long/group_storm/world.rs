@@ -18,39 +18,41 @@ use thalweg::{
     Timestamp, TopicConfig, TopicPartition,
 };
 
-use crate::member::{Member, which};
-use crate::model::{Commits, GROUPS, Moment, PARTITIONS_MAX, TOPICS, Topic, Trouble, name, topic_of, value};
+use crate::member::{StormConsumer, selected_topics};
+use crate::model::{
+    CommitModel, DiskFault, GROUPS, PARTITIONS_MAX, TOPICS, TimeRange, TopicModel, name, topic_of, value,
+};
 use crate::process::{new_dir, open};
-use crate::step::{Sort, Step};
+use crate::step::{ConsumerSpec, StormStep};
 
 /// The maximum number of simultaneous consumers.
 pub(crate) const MEMBERS: usize = 5;
 
-pub(crate) struct World {
-    pub(crate) members: [Option<Member>; MEMBERS],
+pub(crate) struct Storm {
+    pub(crate) members: [Option<StormConsumer>; MEMBERS],
     pub(crate) broker: Option<Broker>,
     pub(crate) disk: SimulatedDisk,
     pub(crate) dir: tempfile::TempDir,
-    pub(crate) topics: [Topic; TOPICS.len()],
-    pub(crate) commits: BTreeMap<(usize, TopicPartition), Commits>,
+    pub(crate) topics: [TopicModel; TOPICS.len()],
+    pub(crate) commits: BTreeMap<(usize, TopicPartition), CommitModel>,
     /// For each group, whether it has members, and when it last had any.
-    pub(crate) had_members: [(bool, Moment); GROUPS.len()],
-    pub(crate) trouble: Option<Trouble>,
+    pub(crate) had_members: [(bool, TimeRange); GROUPS.len()],
+    pub(crate) disk_fault: Option<DiskFault>,
     /// The number of consumers created so far.
     pub(crate) count: usize,
 }
 
-pub(crate) type Checked = Result<(), String>;
+pub(crate) type CheckResult = Result<(), String>;
 
-impl World {
+impl Storm {
     pub(crate) fn new() -> Self {
         let (disk, dir) = (SimulatedDisk::new(), new_dir());
         let broker = open(&disk, &dir);
         Background::of(&broker).create_offsets_topic(2).unwrap();
         let partitions = (0..TOPICS.len()).flat_map(|topic| (0..PARTITIONS_MAX).map(move |number| name(topic, number)));
-        let commits =
-            partitions.flat_map(|name| (0..GROUPS.len()).map(move |group| ((group, name.clone()), Commits::default())));
-        let mut world = World {
+        let commits = partitions
+            .flat_map(|name| (0..GROUPS.len()).map(move |group| ((group, name.clone()), CommitModel::default())));
+        let mut world = Storm {
             members: Default::default(),
             broker: Some(broker),
             disk,
@@ -58,7 +60,7 @@ impl World {
             topics: Default::default(),
             commits: commits.collect(),
             had_members: Default::default(),
-            trouble: None,
+            disk_fault: None,
             count: 0,
         };
         (0..TOPICS.len()).for_each(|topic| world.create_topic(topic));
@@ -70,105 +72,105 @@ impl World {
     }
 
     /// Runs one step and checks the invariants.
-    pub(crate) fn take(&mut self, step: Step) -> Checked {
-        let mut is_settled = false;
+    pub(crate) fn run_step(&mut self, step: StormStep) -> CheckResult {
+        let mut is_durable = false;
         match step {
-            Step::Join(slot, sort) => self.join(slot, sort),
-            Step::Poll(slot) => self.poll(slot)?,
-            Step::Commit(slot) => self.commit(slot, true, |consumer, _| consumer.commit_sync())?,
-            Step::CommitAsync(slot) => {
-                let commit = |consumer: &mut Consumer, _: &[_]| known(&consumer.commit_async());
+            StormStep::Join(slot, spec) => self.join(slot, spec),
+            StormStep::Poll(slot) => self.poll(slot)?,
+            StormStep::Commit(slot) => self.commit(slot, true, |consumer, _| consumer.commit_sync())?,
+            StormStep::CommitAsync(slot) => {
+                let commit = |consumer: &mut Consumer, _: &[_]| result_so_far(&consumer.commit_async());
                 self.commit(slot, false, commit)?;
             }
-            Step::CommitBack(slot) => self.commit_back(slot)?,
-            Step::SeekBack(slot) => self.seek_back(slot)?,
-            Step::Pause(slot) => self.with(slot, |member| {
+            StormStep::CommitEarlierOffset(slot) => self.commit_earlier_offset(slot)?,
+            StormStep::SeekBack(slot) => self.seek_back(slot)?,
+            StormStep::Pause(slot) => self.with_consumer(slot, |member| {
                 let first = member.consumer.assignment().into_iter().next();
                 member.consumer.pause(first.as_slice()).unwrap();
             }),
-            Step::Resume(slot) => self.resume(slot),
-            Step::Subscribe(slot, topics) => self.with(slot, |member| member.subscribe(topics)),
-            Step::Assign(slot, topics) => self.assign(slot, topics)?,
-            Step::Unsubscribe(slot) => self.leave(slot, |mut consumer| consumer.unsubscribe()),
-            Step::StopHeartbeats(slot) => {
+            StormStep::Resume(slot) => self.resume(slot),
+            StormStep::Subscribe(slot, topics) => self.with_consumer(slot, |member| member.subscribe(topics)),
+            StormStep::Assign(slot, topics) => self.assign(slot, topics)?,
+            StormStep::Unsubscribe(slot) => self.leave(slot, |mut consumer| consumer.unsubscribe()),
+            StormStep::StopHeartbeats(slot) => {
                 if let Some(member) = &self.members[slot] {
                     Background::of(self.broker()).stop_heartbeats(&member.consumer);
                 }
             }
-            Step::Close(slot) => self.leave(slot, Consumer::close),
-            Step::Drop(slot) => self.leave(slot, |consumer| {
+            StormStep::Close(slot) => self.leave(slot, Consumer::close),
+            StormStep::Drop(slot) => self.leave(slot, |consumer| {
                 drop(consumer);
                 Ok(())
             }),
-            Step::Leave(slot) => self.leave(slot, |consumer| {
+            StormStep::Leave(slot) => self.leave(slot, |consumer| {
                 consumer.close_with(CloseOptions::new().membership(GroupMembershipOperation::LeaveGroup))
             }),
-            Step::Abandon(slot) => self.leave(slot, |consumer| {
+            StormStep::CloseWithoutLeaving(slot) => self.leave(slot, |consumer| {
                 consumer.close_with(CloseOptions::new().membership(GroupMembershipOperation::RemainInGroup))
             }),
-            Step::Send(topic, count) => self.send(topic, count),
-            Step::AddPartition(topic) => self.add_partition(topic),
-            Step::CreateTopic(topic) => self.create_topic(topic),
-            Step::DeleteTopic(topic) => self.delete_topic(topic),
-            Step::Pass(seconds) => self.pass(seconds),
-            Step::Flush => {
+            StormStep::Send(topic, count) => self.send(topic, count),
+            StormStep::AddPartition(topic) => self.add_partition(topic),
+            StormStep::CreateTopic(topic) => self.create_topic(topic),
+            StormStep::DeleteTopic(topic) => self.delete_topic(topic),
+            StormStep::AdvanceTime(seconds) => self.advance_time(seconds),
+            StormStep::Flush => {
                 Background::of(self.broker()).flush();
-                is_settled = self.trouble.is_none();
+                is_durable = self.disk_fault.is_none();
             }
-            Step::Expire => self.expire_offsets()?,
-            Step::Break(after, is_lasting) => self.break_disk(after, is_lasting),
-            Step::Fill => self.fill_disk(),
-            Step::MakeRoom => self.make_room(),
-            Step::End(end) => {
-                self.end(end);
-                is_settled = true;
+            StormStep::Expire => self.expire_offsets()?,
+            StormStep::BreakDisk(after, is_lasting) => self.break_disk(after, is_lasting),
+            StormStep::FillDisk => self.fill_disk(),
+            StormStep::FreeDiskSpace => self.free_disk_space(),
+            StormStep::Restart(end) => {
+                self.restart(end);
+                is_durable = true;
             }
-            Step::EndWithin(slot, call, is_syncing, end) => {
-                self.end_within(slot, call, is_syncing, end)?;
-                is_settled = true;
+            StormStep::RestartDuring(slot, call, is_syncing, end) => {
+                self.restart_during(slot, call, is_syncing, end)?;
+                is_durable = true;
             }
-            Step::Settle => self.settle()?,
-            Step::CommitUntold(slot) => {
+            StormStep::Converge => self.converge()?,
+            StormStep::UnmodelledCommit(slot) => {
                 let member = self.members[slot].as_mut().unwrap();
                 member.consumer.commit_sync_offsets(&[(name(0, 0), 1.into())]).unwrap();
             }
-            Step::SeekUntold(slot) => {
+            StormStep::UnmodelledSeek(slot) => {
                 let member = self.members[slot].as_mut().unwrap();
                 member.consumer.seek(&name(0, 0), 7).unwrap();
             }
         }
-        if is_settled {
-            self.commits.values_mut().for_each(Commits::settle);
+        if is_durable {
+            self.commits.values_mut().for_each(CommitModel::mark_durable);
         }
-        self.note_members();
-        self.check_committed(is_settled)
+        self.track_membership();
+        self.check_committed(is_durable)
     }
 
     pub(crate) fn now(&self) -> Timestamp {
         self.disk.clock().timestamp()
     }
 
-    fn with(&mut self, slot: usize, change: impl FnOnce(&mut Member)) {
+    fn with_consumer(&mut self, slot: usize, change: impl FnOnce(&mut StormConsumer)) {
         self.members[slot].as_mut().map(change);
     }
 
-    fn join(&mut self, slot: usize, sort: Sort) {
+    fn join(&mut self, slot: usize, spec: ConsumerSpec) {
         if self.members[slot].is_some() {
             return;
         }
         self.count += 1;
-        self.members[slot] = Some(Member::new(self.broker(), self.count, sort));
+        self.members[slot] = Some(StormConsumer::new(self.broker(), self.count, spec));
     }
 
-    fn assign(&mut self, slot: usize, topics: usize) -> Checked {
-        let partitions = which(topics).into_iter().flat_map(|topic| self.topics[topic].partitions(topic));
+    fn assign(&mut self, slot: usize, topics: usize) -> CheckResult {
+        let partitions = selected_topics(topics).into_iter().flat_map(|topic| self.topics[topic].partitions(topic));
         let partitions: Vec<_> = partitions.collect();
         let Some(mut member) = self.members[slot].take_if(|_| !partitions.is_empty()) else { return Ok(()) };
-        self.expect_automatic(&member);
-        if !member.is_alone {
+        self.allow_auto_commit(&member);
+        if !member.is_manually_assigned {
             member.consumer.unsubscribe().map_err(|error| format!("unsubscribe failed: {error}"))?;
             member.positions.clear();
-            member.is_alone = true;
+            member.is_manually_assigned = true;
         }
         member.consumer.assign(&partitions).map_err(|error| format!("{partitions:?} cannot be assigned: {error}"))?;
         member.positions.retain(|partition, _| partitions.contains(partition));
@@ -176,7 +178,7 @@ impl World {
         Ok(())
     }
 
-    fn seek_back(&mut self, slot: usize) -> Checked {
+    fn seek_back(&mut self, slot: usize) -> CheckResult {
         let Some(member) = self.members[slot].as_mut().filter(|member| !member.is_outdated) else { return Ok(()) };
         if let Some((partition, position)) = member.positions.iter_mut().next() {
             *position /= 2;
@@ -186,7 +188,7 @@ impl World {
     }
 
     pub(crate) fn resume(&mut self, slot: usize) {
-        self.with(slot, |member| {
+        self.with_consumer(slot, |member| {
             let paused = member.consumer.paused();
             member.consumer.resume(&paused).unwrap();
         });
@@ -195,21 +197,21 @@ impl World {
     /// Removes a consumer by calling `leave`. Errors are ignored, because the group may have evicted it long ago.
     pub(crate) fn leave(&mut self, slot: usize, leave: impl FnOnce(Consumer) -> thalweg::Result<()>) {
         if let Some(member) = self.members[slot].take() {
-            self.expect_automatic(&member);
+            self.allow_auto_commit(&member);
             let _ = leave(member.consumer);
         }
     }
 
     fn send(&mut self, topic: usize, count: usize) {
-        if self.trouble.is_some() {
+        if self.disk_fault.is_some() {
             return;
         }
         let producer = self.broker().producer(ProducerConfig::new()).unwrap();
-        let Topic { lives, mut ends, .. } = self.topics[topic].clone();
+        let TopicModel { incarnations, mut ends, .. } = self.topics[topic].clone();
         for (number, end) in ends.iter_mut().enumerate() {
             let partition = name(topic, number);
             for _ in 0..count {
-                let value = value(lives[number], &partition, *end);
+                let value = value(incarnations[number], &partition, *end);
                 let record = ProducerRecord::new(TOPICS[topic], &value).partition(number as i32);
                 assert_eq!(producer.send(record).unwrap().wait().unwrap().offset, *end);
                 *end += 1;
@@ -219,41 +221,41 @@ impl World {
     }
 
     fn create_topic(&mut self, topic: usize) {
-        if self.topics[topic].ends.is_empty() && self.trouble.is_none() {
+        if self.topics[topic].ends.is_empty() && self.disk_fault.is_none() {
             let config = TopicConfig::new().durability(Durability::Fsync);
             self.broker().create_topic(TOPICS[topic], 2, config).unwrap();
-            self.topics[topic].life += 1;
+            self.topics[topic].incarnation += 1;
             (0..2).for_each(|_| self.topics[topic].add_partition());
-            self.note_topics();
+            self.mark_topics_changed();
         }
     }
 
     fn add_partition(&mut self, topic: usize) {
         let count = self.topics[topic].ends.len();
-        if 0 < count && count < PARTITIONS_MAX && self.trouble.is_none() {
+        if 0 < count && count < PARTITIONS_MAX && self.disk_fault.is_none() {
             self.broker().create_partitions(TOPICS[topic], count as i32 + 1).unwrap();
             self.topics[topic].add_partition();
-            self.note_topics();
+            self.mark_topics_changed();
         }
     }
 
     fn delete_topic(&mut self, topic: usize) {
-        if !self.topics[topic].ends.is_empty() && self.trouble.is_none() {
+        if !self.topics[topic].ends.is_empty() && self.disk_fault.is_none() {
             self.broker().delete_topic(TOPICS[topic]).unwrap();
             self.topics[topic].ends.clear();
             let is_gone = |partition: &TopicPartition| topic_of(partition) == topic;
-            self.commits.iter_mut().filter(|((_, name), _)| is_gone(name)).for_each(|(_, commits)| commits.forget());
+            self.commits.iter_mut().filter(|((_, name), _)| is_gone(name)).for_each(|(_, commits)| commits.clear());
             let members = self.members.iter_mut().flatten();
             members.for_each(|member| member.positions.retain(|partition, _| !is_gone(partition)));
-            self.note_topics();
+            self.mark_topics_changed();
         }
     }
 
-    fn note_topics(&mut self) {
+    fn mark_topics_changed(&mut self) {
         self.members.iter_mut().flatten().for_each(|member| member.is_outdated = true);
     }
 }
 
-fn known(ack: &CommitAck) -> thalweg::Result<()> {
+fn result_so_far(ack: &CommitAck) -> thalweg::Result<()> {
     ack.try_wait().unwrap_or(Ok(()))
 }

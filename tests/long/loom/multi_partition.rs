@@ -19,8 +19,8 @@ enum SecondCheck {
 
 /// Waits until the ends of both partitions add up to `missing`, assuming that both were 0 at the first check.
 fn wait_for_parts(partitions: &[Arc<Partition>; 2], missing: i64, check: SecondCheck, waiter: &Arc<Waiter>) {
-    waiter.expect(missing);
-    partitions.iter().for_each(|partition| partition.waiters.add_part(0, waiter));
+    waiter.expect_progress(missing);
+    partitions.iter().for_each(|partition| partition.waiters.add_cumulative(0, waiter));
     match check {
         SecondCheck::Counted => partitions.iter().for_each(|partition| partition.waiters.wake(partition.end())),
         SecondCheck::Compared if missing <= partitions.iter().map(|partition| partition.end()).sum() => waiter.wake(),
@@ -30,7 +30,7 @@ fn wait_for_parts(partitions: &[Arc<Partition>; 2], missing: i64, check: SecondC
     assert!(missing <= partitions.iter().map(|partition| partition.end()).sum(), "woken too early");
 }
 
-fn one_moves_each(check: SecondCheck) {
+fn advance_both_partitions(check: SecondCheck) {
     let partitions = [Partition::new(), Partition::new()];
     let movers = partitions.each_ref().map(|partition| {
         let partition = Arc::clone(partition);
@@ -48,26 +48,26 @@ fn one_moves_each(check: SecondCheck) {
 
 #[test]
 fn progress_in_two_partitions_is_summed_and_wakes_once() {
-    explore(|| one_moves_each(SecondCheck::Counted));
+    explore(|| advance_both_partitions(SecondCheck::Counted));
 }
 
 /// If progress before the registration is not counted, the total is never reached.
 #[test]
 #[should_panic(expected = "deadlock")]
 fn control_uncounted_earlier_progress_deadlocks() {
-    explore(|| one_moves_each(SecondCheck::Compared));
+    explore(|| advance_both_partitions(SecondCheck::Compared));
 }
 
 #[test]
 #[should_panic(expected = "deadlock")]
 fn control_multi_partition_wait_without_recheck_deadlocks() {
-    explore(|| one_moves_each(SecondCheck::LeftOut));
+    explore(|| advance_both_partitions(SecondCheck::LeftOut));
 }
 
 #[test]
 #[should_panic]
 fn control_multi_partition_wait_without_fences_fails() {
-    explore_with(Flaw::NoFence, || one_moves_each(SecondCheck::Counted));
+    explore_with(Flaw::NoFence, || advance_both_partitions(SecondCheck::Counted));
 }
 
 /// One partition advances in two steps, which together reach the total.
@@ -91,12 +91,12 @@ fn waiter_is_woken_for_second_wait_after_cancelling_first() {
         let mover = Arc::clone(&partitions[0]);
         let mover = thread::spawn(move || [1, 2].map(|end| mover.move_to(end)));
         let waiter = Arc::new(Waiter::default());
-        waiter.expect(1);
-        partitions.iter().for_each(|partition| partition.waiters.add_part(0, &waiter));
+        waiter.expect_progress(1);
+        partitions.iter().for_each(|partition| partition.waiters.add_cumulative(0, &waiter));
         partitions.iter().for_each(|partition| partition.waiters.remove(&waiter));
         let was_woken = is_woken(&waiter); // from the first wait, whose wake-up may still be in flight
-        waiter.expect(2);
-        partitions.iter().for_each(|partition| partition.waiters.add_part(0, &waiter));
+        waiter.expect_progress(2);
+        partitions.iter().for_each(|partition| partition.waiters.add_cumulative(0, &waiter));
         partitions.iter().for_each(|partition| partition.waiters.wake(partition.end()));
         while partitions[0].end() < 2 {
             waiter.wait_until(None);

@@ -6,7 +6,7 @@
 use loom::cell::UnsafeCell;
 use loom::thread;
 
-use crate::end::{AtomicEnd, End};
+use crate::end::{AtomicSegmentEnd, SegmentEnd};
 use crate::sync::{Arc, Flaw};
 use crate::{explore, explore_with};
 
@@ -18,9 +18,9 @@ struct Segment {
     bytes: [UnsafeCell<u8>; BATCHES],
     index: [UnsafeCell<u32>; BATCHES],
     /// The readable end of the memory map.
-    published: AtomicEnd,
-    written: AtomicEnd,
-    visible: AtomicEnd,
+    published: AtomicSegmentEnd,
+    written: AtomicSegmentEnd,
+    visible: AtomicSegmentEnd,
 }
 
 // SAFETY: loom checks that no cell is read while it is being written.
@@ -28,13 +28,13 @@ unsafe impl Sync for Segment {}
 // SAFETY: as above.
 unsafe impl Send for Segment {}
 
-fn end(batches: usize) -> End {
-    End { offset: BASE + 2 * batches as i64, file_pos: batches as u32 }
+fn end(batches: usize) -> SegmentEnd {
+    SegmentEnd { offset: BASE + 2 * batches as i64, file_pos: batches as u32 }
 }
 
 impl Segment {
     fn new() -> Arc<Self> {
-        let ends = || AtomicEnd::new(BASE, end(0));
+        let ends = || AtomicSegmentEnd::new(BASE, end(0));
         Arc::new(Segment {
             bytes: [(); BATCHES].map(|()| UnsafeCell::new(0)),
             index: [(); BATCHES].map(|()| UnsafeCell::new(u32::MAX)),
@@ -54,7 +54,7 @@ impl Segment {
     }
 
     /// Reads everything below an end that was loaded once.
-    fn read(&self, to: End) {
+    fn read(&self, to: SegmentEnd) {
         let batches = to.file_pos as usize;
         assert_eq!(to, end(batches), "offset and position belong together");
         assert!(to.file_pos <= self.published.load(BASE).file_pos, "visible data must be in the map");
@@ -88,7 +88,7 @@ fn one_writer() {
 
 /// A third thread makes the written batches visible, as after a sync. The reader never synchronizes directly with the
 /// writer.
-fn shown_by_another() {
+fn published_by_syncer() {
     let segment = Segment::new();
     let (reader, syncer) = (Arc::clone(&segment), Arc::clone(&segment));
     let reader = thread::spawn(move || reader.read(reader.visible.load(BASE)));
@@ -101,7 +101,7 @@ fn shown_by_another() {
 }
 
 /// Two threads raise the visible end concurrently, and neither may lower it.
-fn shown_by_two() {
+fn published_by_two_threads() {
     let segment = Segment::new();
     let syncer = Arc::clone(&segment);
     segment.append(0);
@@ -122,12 +122,12 @@ fn reader_sees_all_data_below_visible_end() {
 
 #[test]
 fn reader_sees_data_made_visible_by_another_thread() {
-    explore(shown_by_another);
+    explore(published_by_syncer);
 }
 
 #[test]
 fn visible_end_never_decreases() {
-    explore(shown_by_two);
+    explore(published_by_two_threads);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn control_relaxed_ordering_exposes_unwritten_bytes() {
 #[test]
 #[should_panic]
 fn control_relaxed_ordering_breaks_publication_through_third_thread() {
-    explore_with(Flaw::Relaxed, shown_by_another);
+    explore_with(Flaw::Relaxed, published_by_syncer);
 }
 
 /// The end is raised before the index has its entry.

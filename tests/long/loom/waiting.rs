@@ -57,15 +57,15 @@ impl Partition {
 
 /// Counts how often a task is woken.
 #[derive(Default)]
-struct Task(AtomicUsize);
+struct CountingWaker(AtomicUsize);
 
-impl Wake for Task {
+impl Wake for CountingWaker {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-impl Task {
+impl CountingWaker {
     fn is_woken(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }
@@ -76,7 +76,7 @@ pub(crate) fn is_woken(waiter: &Waiter) -> bool {
     waiter.wait_until(Some(Instant::now()))
 }
 
-fn one_waits_one_moves() {
+fn wait_while_end_advances() {
     let partition = Partition::new();
     let mover = Arc::clone(&partition);
     let mover = thread::spawn(move || mover.move_to(1));
@@ -87,13 +87,13 @@ fn one_waits_one_moves() {
 
 #[test]
 fn waiter_is_woken_when_end_advances() {
-    explore(one_waits_one_moves);
+    explore(wait_while_end_advances);
 }
 
 #[test]
 #[should_panic(expected = "deadlock")]
 fn control_without_fences_a_wake_up_is_lost() {
-    explore_with(Flaw::NoFence, one_waits_one_moves);
+    explore_with(Flaw::NoFence, wait_while_end_advances);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn poll_once(check_again: bool) {
     let partition = Partition::new();
     let mover = Arc::clone(&partition);
     let mover = thread::spawn(move || mover.move_to(1));
-    let (waiter, task) = (Arc::new(Waiter::default()), Arc::new(Task::default()));
+    let (waiter, task) = (Arc::new(Waiter::default()), Arc::new(CountingWaker::default()));
     partition.waiters.add(1, &waiter);
     let is_ready = (check_again && 1 <= partition.end()) || waiter.poll(&Waker::from(Arc::clone(&task)));
     mover.join().unwrap();
@@ -176,7 +176,7 @@ fn most_recent_waker_is_woken() {
         let waiter = Arc::new(Waiter::default());
         let waking = Arc::clone(&waiter);
         let waking = thread::spawn(move || waking.wake());
-        let tasks = [(); 2].map(|()| Arc::new(Task::default()));
+        let tasks = [(); 2].map(|()| Arc::new(CountingWaker::default()));
         let is_ready = tasks.each_ref().map(|task| waiter.poll(&Waker::from(Arc::clone(task))));
         waking.join().unwrap();
         assert!(is_ready.contains(&true) || tasks[1].is_woken());
@@ -224,7 +224,7 @@ fn wait_for_close(check_again: bool) {
     let closer = thread::spawn(move || closer.close());
     let waiter = Arc::new(Waiter::default());
     if !partition.is_closed() {
-        partition.waiters.add_for_all(&waiter);
+        partition.waiters.add_without_target(&waiter);
         if !(check_again && partition.is_closed()) {
             waiter.wait_until(None);
         }

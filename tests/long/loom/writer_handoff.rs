@@ -7,26 +7,26 @@ use loom::thread;
 use crate::explore;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 
-struct Queue {
+struct QueueModel {
     open: Mutex<Vec<usize>>,
     /// The batches that were written, in order.
     writer: Mutex<Vec<usize>>,
-    crossing: Crossing,
+    switch_point: SwitchPoint,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SecondLook {
-    Taken,
-    LeftOut,
+enum Recheck {
+    Enabled,
+    Disabled,
 }
 
 /// A shared atomic that gives loom a point at which to switch threads. Loom switches only before conflicting
 /// operations, and so would miss the interleavings between two unlocks that matter for `try_lock`.
-struct Crossing(AtomicUsize);
+struct SwitchPoint(AtomicUsize);
 
-impl Crossing {
+impl SwitchPoint {
     fn new() -> Self {
-        Crossing(AtomicUsize::new(0))
+        SwitchPoint(AtomicUsize::new(0))
     }
 
     fn pass(&self) {
@@ -34,10 +34,10 @@ impl Crossing {
     }
 }
 
-impl Queue {
+impl QueueModel {
     fn new() -> Arc<Self> {
         let (open, writer) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
-        Arc::new(Queue { open, writer, crossing: Crossing::new() })
+        Arc::new(QueueModel { open, writer, switch_point: SwitchPoint::new() })
     }
 
     fn has_next(&self) -> bool {
@@ -49,36 +49,36 @@ impl Queue {
         let mut open = self.open.lock();
         let next = (!open.is_empty()).then(|| open.remove(0));
         drop(open);
-        self.crossing.pass();
+        self.switch_point.pass();
         written.extend(next);
         next.is_some()
     }
 
     /// Models a send that fills a batch.
-    fn push(&self, batch: usize, look: SecondLook) {
+    fn push(&self, batch: usize, recheck: Recheck) {
         self.open.lock().push(batch);
-        self.crossing.pass();
-        self.write_line(look);
+        self.switch_point.pass();
+        self.write_closed_batches(recheck);
     }
 
-    fn write_line(&self, look: SecondLook) {
+    fn write_closed_batches(&self, recheck: Recheck) {
         loop {
             let Some(mut writer) = self.writer.try_lock() else { return };
             self.write_next(&mut writer);
             drop(writer);
-            if look == SecondLook::LeftOut || !self.has_next() {
+            if recheck == Recheck::Disabled || !self.has_next() {
                 return;
             }
         }
     }
 
     /// Models the sync leader, which blocks on the writer lock and writes all batches.
-    fn write(&self, look: SecondLook) {
+    fn write(&self, recheck: Recheck) {
         loop {
             let mut writer = self.writer.lock();
             let has_written = self.write_next(&mut writer);
             drop(writer);
-            if !has_written && (look == SecondLook::LeftOut || !self.has_next()) {
+            if !has_written && (recheck == Recheck::Disabled || !self.has_next()) {
                 return;
             }
         }
@@ -89,94 +89,98 @@ impl Queue {
         let written = self.writer.lock();
         assert_eq!(written.len(), batches);
         // Each thread's batches must be in order. A thread's second batch has the number of its first plus 10.
-        let at = |batch| written.iter().position(|written| *written == batch);
-        assert!((1..3).all(|first| at(first + 10).is_none_or(|second| at(first) < Some(second))), "out of order");
+        let position = |batch| written.iter().position(|written| *written == batch);
+        assert!(
+            (1..3).all(|first| position(first + 10).is_none_or(|second| position(first) < Some(second))),
+            "out of order"
+        );
     }
 }
 
-fn two_push(look: SecondLook) {
-    let queue = Queue::new();
+fn two_senders(recheck: Recheck) {
+    let queue = QueueModel::new();
     let other = Arc::clone(&queue);
-    let other = thread::spawn(move || [1, 11].into_iter().for_each(|batch| other.push(batch, look)));
-    [2, 12].into_iter().for_each(|batch| queue.push(batch, look));
+    let other = thread::spawn(move || [1, 11].into_iter().for_each(|batch| other.push(batch, recheck)));
+    [2, 12].into_iter().for_each(|batch| queue.push(batch, recheck));
     other.join().unwrap();
     queue.check(4);
 }
 
 #[test]
 fn concurrent_senders_strand_no_batch() {
-    explore(|| two_push(SecondLook::Taken));
+    explore(|| two_senders(Recheck::Enabled));
 }
 
 #[test]
 #[should_panic(expected = "a batch is stranded in the queue")]
 fn control_sender_without_recheck_strands_a_batch() {
-    explore(|| two_push(SecondLook::LeftOut));
+    explore(|| two_senders(Recheck::Disabled));
 }
 
-fn one_pushes_one_syncs(look: SecondLook) {
-    let queue = Queue::new();
+fn sender_and_sync(recheck: Recheck) {
+    let queue = QueueModel::new();
     let syncing = Arc::clone(&queue);
-    let syncing = thread::spawn(move || syncing.write(look));
-    [1, 11].into_iter().for_each(|batch| queue.push(batch, SecondLook::Taken));
+    let syncing = thread::spawn(move || syncing.write(recheck));
+    [1, 11].into_iter().for_each(|batch| queue.push(batch, Recheck::Enabled));
     syncing.join().unwrap();
     queue.check(2);
 }
 
 #[test]
 fn sender_racing_with_sync_strands_no_batch() {
-    explore(|| one_pushes_one_syncs(SecondLook::Taken));
+    explore(|| sender_and_sync(Recheck::Enabled));
 }
 
 #[test]
 #[should_panic(expected = "a batch is stranded in the queue")]
 fn control_sync_without_recheck_strands_a_batch() {
-    explore(|| one_pushes_one_syncs(SecondLook::LeftOut));
+    explore(|| sender_and_sync(Recheck::Disabled));
 }
 
-struct Callbacks {
+struct CallbacksModel {
     ready: Mutex<Vec<usize>>,
     running: Mutex<Vec<usize>>,
     again: AtomicBool,
-    crossing: Crossing,
+    switch_point: SwitchPoint,
 }
 
-impl Callbacks {
+impl CallbacksModel {
     /// Marks a callback as ready, and runs the ready callbacks unless another thread is doing so.
-    fn settle_and_run(&self, callback: usize, look: SecondLook) {
+    fn complete_and_run(&self, callback: usize, recheck: Recheck) {
         self.ready.lock().push(callback);
         self.again.store(true, Ordering::SeqCst);
-        self.crossing.pass();
+        self.switch_point.pass();
         while self.again.load(Ordering::SeqCst) {
             let Some(mut running) = self.running.try_lock() else { return };
             self.again.store(false, Ordering::SeqCst);
             running.append(&mut self.ready.lock());
-            self.crossing.pass();
+            self.switch_point.pass();
             drop(running);
-            if look == SecondLook::LeftOut {
+            if recheck == Recheck::Disabled {
                 return;
             }
         }
     }
 }
 
-fn two_settle(look: SecondLook) {
+fn two_completions(recheck: Recheck) {
     let (ready, running) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
-    let callbacks = Arc::new(Callbacks { ready, running, again: AtomicBool::new(false), crossing: Crossing::new() });
+    let callbacks =
+        Arc::new(CallbacksModel { ready, running, again: AtomicBool::new(false), switch_point: SwitchPoint::new() });
     let other = Arc::clone(&callbacks);
-    let other = thread::spawn(move || other.settle_and_run(1, look));
-    callbacks.settle_and_run(2, look);
+    let other = thread::spawn(move || other.complete_and_run(1, recheck));
+    callbacks.complete_and_run(2, recheck);
     other.join().unwrap();
     assert_eq!(callbacks.running.lock().len(), 2, "a callback is not run");
 }
 
 #[test]
 fn concurrent_completions_run_every_callback() {
-    explore(|| two_settle(SecondLook::Taken));
+    explore(|| two_completions(Recheck::Enabled));
 }
 
 #[test]
 #[should_panic(expected = "a callback is not run")]
 fn control_without_recheck_a_callback_is_not_run() {
-    explore(|| two_settle(SecondLook::LeftOut));
+    explore(|| two_completions(Recheck::Disabled));
 }

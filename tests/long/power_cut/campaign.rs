@@ -7,35 +7,35 @@ use std::time::Instant;
 
 use thalweg::simulation::{Cut, Survival, SyncPoint};
 
-use crate::crash_state::try_cut;
+use crate::crash_state::check_cut;
 use crate::random::Random;
 use crate::workload::Workload;
-use crate::workload_kind::Kind;
+use crate::workload_kind::WorkloadKind;
 
 /// Number of worker threads.
 const WORKERS: usize = 2;
 
 /// Number of power cuts that are checked per workload.
-const CUTS_OF_ONE: usize = 60;
+const CUTS_PER_WORKLOAD: usize = 60;
 
 /// The counters and failures of a search.
 #[derive(Default)]
-pub(crate) struct Outcome {
+pub(crate) struct SearchResult {
     pub(crate) states: AtomicUsize,
     pub(crate) workloads: AtomicUsize,
     pub(crate) operations: AtomicUsize,
-    pub(crate) wrong: Mutex<Vec<String>>,
+    pub(crate) failures: Mutex<Vec<String>>,
 }
 
 /// Restricts a search to one workload kind, and optionally disables one sync point.
-pub(crate) type Control = Option<(Option<SyncPoint>, Kind)>;
+pub(crate) type SearchRestriction = Option<(Option<SyncPoint>, WorkloadKind)>;
 
 /// Generates and runs the workload for `seed`.
-pub(crate) fn run(dir: &tempfile::TempDir, seed: u64, control: Control) -> Workload {
+pub(crate) fn run(dir: &tempfile::TempDir, seed: u64, control: SearchRestriction) -> Workload {
     let mut random = Random(seed);
-    let kind = if random.percent(40) { Kind::Mixed } else { random.pick(&Kind::ALL) };
+    let kind = if random.percent(40) { WorkloadKind::Mixed } else { random.pick(&WorkloadKind::ALL) };
     let kind = control.map_or(kind, |(_, kind)| kind);
-    let steps = if kind == Kind::Large { 6 } else { random.pick(&[10, 25, 50]) };
+    let steps = if kind == WorkloadKind::Large { 6 } else { random.pick(&[10, 25, 50]) };
     Workload::run(control.and_then(|(point, _)| point), &dir.path().join("data"), seed, kind, steps)
 }
 
@@ -43,39 +43,40 @@ pub(crate) fn run(dir: &tempfile::TempDir, seed: u64, control: Control) -> Workl
 fn cuts(workload: &Workload, seed: u64) -> Vec<Cut> {
     let mut random = Random(seed.wrapping_mul(31));
     let operations = workload.disk.operations();
-    let promises = workload.world.promises();
-    let place = |random: &mut Random| match random.below(10) {
+    let promises = workload.model.ack_positions();
+    let pick_position = |random: &mut Random| match random.below(10) {
         0..3 if !promises.is_empty() => random.pick(&promises),
         3 if !promises.is_empty() => random.pick(&promises).saturating_sub(random.below(4)), // or just before it
         4 => operations,
         _ => random.below(operations + 1),
     };
-    let mut places: Vec<_> = (0..CUTS_OF_ONE).map(|_| place(&mut random)).collect();
-    places.sort_unstable();
+    let mut positions: Vec<_> = (0..CUTS_PER_WORKLOAD).map(|_| pick_position(&mut random)).collect();
+    positions.sort_unstable();
     let survival = |random: &mut Random| if random.percent(50) { Survival::Some } else { random.pick(Survival::ALL) };
-    places.into_iter().map(|at| Cut { at, survival: survival(&mut random), seed: random.next() }).collect()
+    positions.into_iter().map(|at| Cut { at, survival: survival(&mut random), seed: random.next() }).collect()
 }
 
 /// Checks workloads with consecutive seeds from `seed`, until `states` power cuts have been checked or one fails.
-pub(crate) fn try_many(seed: u64, states: usize, control: Control) -> Outcome {
-    let (outcome, next) = (Outcome::default(), AtomicU64::new(seed));
-    let is_enough = || outcome.states.load(Ordering::Relaxed) >= states || !outcome.wrong.lock().unwrap().is_empty();
+pub(crate) fn search(seed: u64, states: usize, control: SearchRestriction) -> SearchResult {
+    let (outcome, next) = (SearchResult::default(), AtomicU64::new(seed));
+    let is_finished =
+        || outcome.states.load(Ordering::Relaxed) >= states || !outcome.failures.lock().unwrap().is_empty();
     thread::scope(|scope| {
         for _ in 0..WORKERS {
             scope.spawn(|| {
-                while !is_enough() {
+                while !is_finished() {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    let dir = crate::directory();
+                    let dir = crate::temp_dir();
                     let workload = run(&dir, seed, control);
                     outcome.workloads.fetch_add(1, Ordering::Relaxed);
                     outcome.operations.fetch_add(workload.disk.operations(), Ordering::Relaxed);
                     for cut in cuts(&workload, seed) {
-                        if is_enough() {
+                        if is_finished() {
                             break;
                         }
                         outcome.states.fetch_add(1, Ordering::Relaxed);
-                        if let Err(wrong) = try_cut(&workload, seed, cut) {
-                            outcome.wrong.lock().unwrap().push(wrong);
+                        if let Err(failure) = check_cut(&workload, seed, cut) {
+                            outcome.failures.lock().unwrap().push(failure);
                         }
                     }
                 }
@@ -87,11 +88,11 @@ pub(crate) fn try_many(seed: u64, states: usize, control: Control) -> Outcome {
 
 #[test]
 fn acknowledged_writes_survive_power_cuts() {
-    let (seed, states) = (crate::variable(crate::SEED, 1), crate::cuts() as usize);
+    let (seed, states) = (crate::env_number(crate::SEED, 1), crate::cuts() as usize);
     println!("{}={seed}", crate::SEED);
     #[expect(clippy::disallowed_methods, reason = "measures the test's own duration, not engine time")]
     let began = Instant::now();
-    let outcome = try_many(seed, states, None);
+    let outcome = search(seed, states, None);
     let (states, workloads) = (outcome.states.into_inner(), outcome.workloads.into_inner());
     let elapsed = began.elapsed().as_secs_f64();
     println!(
@@ -99,7 +100,7 @@ fn acknowledged_writes_survive_power_cuts() {
         outcome.operations.into_inner(),
         states as f64 / elapsed
     );
-    let wrong = outcome.wrong.into_inner().unwrap();
+    let wrong = outcome.failures.into_inner().unwrap();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
@@ -115,7 +116,7 @@ fn without_ids(text: &str) -> String {
 #[test]
 fn same_seed_produces_same_disk_operations() {
     let history = |seed| {
-        let dir = crate::directory();
+        let dir = crate::temp_dir();
         let operations = run(&dir, seed, None).disk.history();
         let text = |operation: &thalweg::simulation::Operation| {
             let text = operation.to_string().replace(&dir.path().display().to_string(), "");

@@ -6,10 +6,10 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Fault, OperationKind, SyncPoint};
 use thalweg::{Broker, CleanupPolicy, ProducerConfig, ProducerRecord, TopicConfig};
 
-use crate::scenario::{After, Story, read};
+use crate::scenario::{CrashedDirectory, Scenario, read};
 
 /// The latest value of each key. Every value starts with its key.
-type Latest = BTreeMap<String, String>;
+type LatestValues = BTreeMap<String, String>;
 
 pub(crate) fn create_topic(broker: &Broker, segment_bytes: u64) {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(segment_bytes);
@@ -26,7 +26,7 @@ pub(crate) fn send(broker: &Broker, records: &[&str]) {
     }
 }
 
-pub(crate) fn latest(broker: &Broker) -> Result<Latest, String> {
+pub(crate) fn latest(broker: &Broker) -> Result<LatestValues, String> {
     let seen = read(broker)?;
     if !seen.is_sorted_by(|a, b| a.offset < b.offset) {
         return Err(format!("offsets are not increasing: {seen:?}"));
@@ -36,38 +36,38 @@ pub(crate) fn latest(broker: &Broker) -> Result<Latest, String> {
 }
 
 /// Checks that the latest values equal `expected`, both after recovery and after another compaction.
-pub(crate) fn is_still(after: &After, expected: &Latest) -> Result<(), String> {
-    let is_it = |broker: &Broker| {
+pub(crate) fn check_latest_values(crashed: &CrashedDirectory, expected: &LatestValues) -> Result<(), String> {
+    let check = |broker: &Broker| {
         let found = latest(broker)?;
         if found == *expected { Ok(()) } else { Err(format!("unexpected latest values: {found:?}")) }
     };
-    let broker = after.open()?;
-    is_it(&broker)?;
+    let broker = crashed.open()?;
+    check(&broker)?;
     broker.compact_now().map_err(|error| error.to_string())?;
-    is_it(&broker)
+    check(&broker)
 }
 
 /// Merges three segments into one. All records of the second are superseded, and none of them may reappear.
-pub(crate) fn a_log_is_compacted(off: Option<SyncPoint>) -> Result<(), String> {
-    let story = Story::begin(off);
-    let broker = story.open();
+pub(crate) fn merge_segments(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let scenario = Scenario::begin(skipped_sync);
+    let broker = scenario.open();
     create_topic(&broker, 300);
     send(&broker, &["a1", "a2", "a3", "b1", "a4", "a5", "a6", "c1", "a7"]);
     broker.compact_now().unwrap();
     send(&broker, &["c2", "a8", "b2", "c3", "b3", "a9", "d1", "e1", "e2"]);
-    let (sent, expected) = (story.now(), latest(&broker)?);
+    let (sent, expected) = (scenario.now(), latest(&broker)?);
     assert!(broker.compact_now().unwrap().records_removed > 0);
-    story.disk.kill_broker(broker);
-    story.cut(sent, |after| is_still(after, &expected))
+    scenario.disk.kill_broker(broker);
+    scenario.check_every_cut(sent, |crashed| check_latest_values(crashed, &expected))
 }
 
 /// Runs two compactions that each change only one segment, so that no checkpoint syncs the directory between them.
-pub(crate) fn tombstones_go_one_after_the_other(off: Option<SyncPoint>) -> Result<(), String> {
-    let story = Story::begin(off);
-    let broker = story.open();
+pub(crate) fn expire_tombstones_in_turn(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let scenario = Scenario::begin(skipped_sync);
+    let broker = scenario.open();
     create_topic(&broker, 500);
     let compact_later = || {
-        story.disk.clock().advance(Duration::from_millis(600));
+        scenario.disk.clock().advance(Duration::from_millis(600));
         broker.compact_now().unwrap().records_removed
     };
     for (tombstone, value) in [("a", "c1"), ("b", "d1")] {
@@ -77,25 +77,25 @@ pub(crate) fn tombstones_go_one_after_the_other(off: Option<SyncPoint>) -> Resul
     broker.compact_now().unwrap(); // both tombstones are now in one segment
     let expected = latest(&broker)?;
     assert_eq!(compact_later(), 1, "the first tombstone should expire");
-    let began = story.now();
+    let began = scenario.now();
     assert_eq!(compact_later(), 1, "the second tombstone should expire");
-    story.disk.kill_broker(broker);
-    story.cut(began, |after| is_still(after, &expected))
+    scenario.disk.kill_broker(broker);
+    scenario.check_every_cut(began, |crashed| check_latest_values(crashed, &expected))
 }
 
 /// Fails a compaction partway through, which must be rolled back.
-pub(crate) fn a_compaction_fails(off: Option<SyncPoint>) -> Result<(), String> {
-    let story = Story::begin(off);
-    let broker = story.open();
+pub(crate) fn fail_compaction(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let scenario = Scenario::begin(skipped_sync);
+    let broker = scenario.open();
     create_topic(&broker, 300);
     send(&broker, &["a1", "a2", "a3", "b1", "a4"]);
     Background::of(&broker).flush();
-    let (sent, expected) = (story.now(), latest(&broker)?);
+    let (sent, expected) = (scenario.now(), latest(&broker)?);
     // The checkpoint's directory sync succeeds, and the one for the new segment's name fails.
-    story.disk.fail(Fault::of(OperationKind::SyncDir).after(1));
+    scenario.disk.fail(Fault::of(OperationKind::SyncDir).after(1));
     broker.compact_now().unwrap_err();
-    story.disk.heal();
+    scenario.disk.heal();
     broker.compact_now().unwrap();
-    story.disk.kill_broker(broker);
-    story.cut(sent, |after| is_still(after, &expected))
+    scenario.disk.kill_broker(broker);
+    scenario.check_every_cut(sent, |crashed| check_latest_values(crashed, &expected))
 }

@@ -8,11 +8,11 @@ use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{BrokerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 /// Returns whether an acknowledged record survives a power cut after its file handle was evicted and writeback failed.
-fn survives(switched_off: Option<SyncPoint>) -> bool {
-    let dir = crate::directory();
+fn survives(skipped_sync: Option<SyncPoint>) -> bool {
+    let dir = crate::temp_dir();
     let (data, after) = (dir.path().join("data"), dir.path().join("after"));
     let disk = SimulatedDisk::new();
-    if let Some(point) = switched_off {
+    if let Some(point) = skipped_sync {
         disk.switch_off(point);
     }
     let broker = disk.open_broker(&data, BrokerConfig::new().max_open_files(Some(1))).unwrap();

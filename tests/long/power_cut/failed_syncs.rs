@@ -27,7 +27,7 @@ enum DropsCache {
 
 /// Returns the seeds of the scenarios to run.
 fn seeds() -> Range<u64> {
-    let first = crate::variable(crate::SEED, 1);
+    let first = crate::env_number(crate::SEED, 1);
     first..first + crate::cuts() / 12
 }
 
@@ -41,33 +41,33 @@ fn seeds_of_controls() -> Range<u64> {
 fn records_acknowledged_after_a_failed_sync_survive() {
     println!("{}={}", crate::SEED, seeds().start);
     for drops in [DropsCache::Always, DropsCache::UnlessMapped, DropsCache::UnlessHeld] {
-        let wrong: Vec<_> = seeds().filter_map(|seed| story(seed, drops).err()).collect();
+        let failure: Vec<_> = seeds().filter_map(|seed| run_scenario(seed, drops).err()).collect();
         assert!(
-            wrong.is_empty(),
+            failure.is_empty(),
             "{drops:?}: {} failures: {:#?}",
-            wrong.len(),
-            wrong.iter().take(5).collect::<Vec<_>>()
+            failure.len(),
+            failure.iter().take(5).collect::<Vec<_>>()
         );
     }
 }
 
 #[test]
 fn omitting_the_cache_drop_is_detected() {
-    let wrong = seeds_of_controls().find_map(|seed| story(seed, DropsCache::Never).err());
-    println!("{wrong:?}");
-    assert!(wrong.is_some());
+    let failure = seeds_of_controls().find_map(|seed| run_scenario(seed, DropsCache::Never).err());
+    println!("{failure:?}");
+    assert!(failure.is_some());
 }
 
 /// If the cache cannot be dropped, recovery copies the file instead, and must sync that copy.
 #[test]
 fn omitting_the_sync_of_the_recovery_copy_is_detected() {
-    let wrong = seeds_of_controls()
-        .find_map(|seed| story_without(seed, DropsCache::UnlessHeld, Some(SyncPoint::RecoveredCopy)).err());
-    println!("{wrong:?}");
-    assert!(wrong.is_some());
+    let failure = seeds_of_controls()
+        .find_map(|seed| run_scenario_without_sync(seed, DropsCache::UnlessHeld, Some(SyncPoint::RecoveredCopy)).err());
+    println!("{failure:?}");
+    assert!(failure.is_some());
 }
 
-struct Story {
+struct FailedSyncScenario {
     disk: SimulatedDisk,
     random: Random,
     /// Every value that was sent, in order, whether or not it was acknowledged.
@@ -80,56 +80,60 @@ fn name() -> TopicPartition {
     TopicPartition::new("t", 0)
 }
 
-fn story(seed: u64, drops: DropsCache) -> Result<(), String> {
-    story_without(seed, drops, None)
+fn run_scenario(seed: u64, drops: DropsCache) -> Result<(), String> {
+    run_scenario_without_sync(seed, drops, None)
 }
 
-/// Like [`story`], but with the sync `point` disabled.
-fn story_without(seed: u64, drops: DropsCache, point: Option<SyncPoint>) -> Result<(), String> {
-    let dir = crate::directory();
+/// Like [`run_scenario`], but with the sync `point` disabled.
+fn run_scenario_without_sync(seed: u64, drops: DropsCache, point: Option<SyncPoint>) -> Result<(), String> {
+    let dir = crate::temp_dir();
     let data = dir.path().join("data");
-    let mut story =
-        Story { disk: SimulatedDisk::new(), random: Random(seed), sent: Vec::new(), acked: BTreeMap::new() };
+    let mut scenario = FailedSyncScenario {
+        disk: SimulatedDisk::new(),
+        random: Random(seed),
+        sent: Vec::new(),
+        acked: BTreeMap::new(),
+    };
     match drops {
         DropsCache::Always => {}
-        DropsCache::UnlessMapped | DropsCache::UnlessHeld => story.disk.set_cache_is_pinned(true),
-        DropsCache::Never => story.disk.switch_off_drop_cache(),
+        DropsCache::UnlessMapped | DropsCache::UnlessHeld => scenario.disk.set_cache_is_pinned(true),
+        DropsCache::Never => scenario.disk.switch_off_drop_cache(),
     }
     if let Some(point) = point {
-        story.disk.switch_off(point);
+        scenario.disk.switch_off(point);
     }
-    let broker = story.disk.open_broker(&data, broker_config()).unwrap();
-    let preallocate = story.random.percent(50);
+    let broker = scenario.disk.open_broker(&data, broker_config()).unwrap();
+    let preallocate = scenario.random.percent(50);
     let config = TopicConfig::new().durability(Durability::Fsync).preallocate(preallocate);
-    broker.create_topic("t", 1, config.internal_segment_bytes(story.random.pick(&[1000, 20_000]))).unwrap();
+    broker.create_topic("t", 1, config.internal_segment_bytes(scenario.random.pick(&[1000, 20_000]))).unwrap();
     let mut broker = Some(broker);
-    for _ in 0..1 + story.random.below(3) {
-        story.send_with_faults(broker.take().unwrap(), &data, drops == DropsCache::UnlessHeld);
-        let open = || story.disk.open_broker(&data, broker_config());
+    for _ in 0..1 + scenario.random.below(3) {
+        scenario.send_with_faults(broker.take().unwrap(), &data, drops == DropsCache::UnlessHeld);
+        let open = || scenario.disk.open_broker(&data, broker_config());
         let opened = open();
         let opened = opened.map_err(|error| format!("seed {seed}: reopening failed: {error}"))?;
-        story.look(&opened, usize::MAX).map_err(|wrong| format!("seed {seed}: after reopening: {wrong}"))?;
-        story.send(&opened, 4); // without faults
+        scenario.check(&opened, usize::MAX).map_err(|failure| format!("seed {seed}: after reopening: {failure}"))?;
+        scenario.send(&opened, 4); // without faults
         broker = Some(opened);
     }
     let broker = broker.unwrap();
-    let operations = story.disk.operations();
-    let from = story.acked.values().map(|(at, _)| *at).max().unwrap_or(0);
+    let operations = scenario.disk.operations();
+    let from = scenario.acked.values().map(|(at, _)| *at).max().unwrap_or(0);
     for number in 0..4 {
-        let at = from + story.random.below(operations - from + 1);
-        let survival = story.random.pick(&[Survival::Nothing, Survival::Some, Survival::Entries]);
-        let cut = Cut { at, survival, seed: story.random.next() };
+        let at = from + scenario.random.below(operations - from + 1);
+        let survival = scenario.random.pick(&[Survival::Nothing, Survival::Some, Survival::Entries]);
+        let cut = Cut { at, survival, seed: scenario.random.next() };
         let to = dir.path().join(format!("after-{number}"));
-        let wrong = |wrong: String| format!("seed {seed}, {cut}: {wrong}");
-        assert!(story.disk.cut(&cut).write(&data, &to).unwrap());
+        let failure = |failure: String| format!("seed {seed}, {cut}: {failure}");
+        assert!(scenario.disk.cut(&cut).write(&data, &to).unwrap());
         let after = SimulatedDisk::new().open_broker(&to, broker_config());
-        story.look(&after.map_err(|error| wrong(error.to_string()))?, at).map_err(wrong)?;
+        scenario.check(&after.map_err(|error| failure(error.to_string()))?, at).map_err(failure)?;
     }
     drop(broker);
     Ok(())
 }
 
-impl Story {
+impl FailedSyncScenario {
     /// Sends records with one to three injected faults, and then closes or kills the broker.
     fn send_with_faults(&mut self, broker: Broker, data: &Path, is_held: bool) {
         self.send(&broker, 3);
@@ -165,15 +169,15 @@ impl Story {
             self.sent.push(value.clone());
             let ack = producer.send(ProducerRecord::new("t", &value).partition(0)).unwrap();
             if let Ok(metadata) = ack.wait() {
-                let was = self.acked.insert(metadata.offset, (self.disk.operations(), value));
-                assert!(was.is_none(), "offset {} was acknowledged twice", metadata.offset);
+                let previous = self.acked.insert(metadata.offset, (self.disk.operations(), value));
+                assert!(previous.is_none(), "offset {} was acknowledged twice", metadata.offset);
             }
         }
     }
 
     /// Checks that all records acknowledged by operation `at` exist, and that the log holds only sent records, in
     /// order.
-    fn look(&self, broker: &Broker, at: usize) -> Result<(), String> {
+    fn check(&self, broker: &Broker, at: usize) -> Result<(), String> {
         if !broker.recovery().is_whole() {
             return Err(format!("recovery found corruption: {:?}", broker.recovery()));
         }
@@ -188,13 +192,13 @@ impl Story {
             }
             for record in records.iter() {
                 let value = String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned();
-                let place = self.sent.iter().position(|sent| *sent == value);
-                if place.is_none() || place <= last || record.offset() != next {
+                let send_index = self.sent.iter().position(|sent| *sent == value);
+                if send_index.is_none() || send_index <= last || record.offset() != next {
                     return Err(format!(
-                        "offset {next} has the value {value:.20} with send index {place:?}, after send index {last:?}"
+                        "offset {next} has the value {value:.20} with send index {send_index:?}, after send index {last:?}"
                     ));
                 }
-                last = place;
+                last = send_index;
                 found.insert(next, value);
                 next += 1;
             }

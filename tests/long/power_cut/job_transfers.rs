@@ -21,7 +21,7 @@ fn open(disk: &SimulatedDisk, path: &Path, mode: Durability) -> (Broker, Queue) 
 }
 
 /// Advances the clock and runs the timers, but not the flusher, which would hide a missing sync.
-fn pass(disk: &SimulatedDisk, broker: &Broker, time: Duration) {
+fn advance_time(disk: &SimulatedDisk, broker: &Broker, time: Duration) {
     disk.clock().advance(time);
     for _ in 0..20 {
         Background::of(broker).run_timers();
@@ -32,7 +32,7 @@ fn reject_all(disk: &SimulatedDisk, broker: &Broker, queue: &Queue) {
     while let Some(job) = queue.take(Duration::ZERO).unwrap() {
         job.reject("no").wait().unwrap();
     }
-    pass(disk, broker, Duration::from_secs(2));
+    advance_time(disk, broker, Duration::from_secs(2));
     broker.enforce_retention().unwrap();
 }
 
@@ -50,7 +50,7 @@ fn run(disk: &SimulatedDisk, path: &Path, mode: Durability) -> Vec<(&'static str
         promised.push((job, disk.operations()));
     }
     for time in [Duration::from_secs(2), 2 * HOUR, 256 * HOUR] {
-        pass(disk, &broker, time);
+        advance_time(disk, &broker, time);
         reject_all(disk, &broker, &queue);
         assert!(0 < broker.redrive("jobs", |letter| letter.offset % 3 != 1, None).unwrap().sent);
         broker.enforce_retention().unwrap();
@@ -65,7 +65,7 @@ fn survivors(path: &Path, mode: Durability) -> BTreeSet<String> {
     let (broker, queue) = open(&disk, path, mode);
     let mut found = BTreeSet::new();
     for _ in 0..3 {
-        pass(&disk, &broker, HOUR);
+        advance_time(&disk, &broker, HOUR);
         while let Some(job) = queue.take(Duration::ZERO).unwrap() {
             found.insert(job.text().into_owned());
             job.accept().detach();
@@ -79,7 +79,7 @@ fn survivors(path: &Path, mode: Durability) -> BTreeSet<String> {
 #[test]
 fn power_cut_loses_no_job_moving_between_logs() {
     for mode in [Durability::Os, Durability::Interval, Durability::Fsync] {
-        let (disk, dir) = (SimulatedDisk::new(), crate::directory());
+        let (disk, dir) = (SimulatedDisk::new(), crate::temp_dir());
         let data = dir.path().join("data");
         let promised = run(&disk, &data, mode);
         let cuts = promised[0].1..=disk.operations();
@@ -87,7 +87,7 @@ fn power_cut_loses_no_job_moving_between_logs() {
         for at in cuts.rev().step_by(step) {
             let survivals = [Survival::Nothing, Survival::Everything];
             for survival in survivals.into_iter().take(if crate::is_long() { 2 } else { 1 }) {
-                let after = crate::directory();
+                let after = crate::temp_dir();
                 let path = after.path().join("data");
                 disk.cut(&Cut { at, survival, seed: at as u64 }).write(&data, &path).unwrap();
                 let found = survivors(&path, mode);

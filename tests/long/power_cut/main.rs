@@ -53,14 +53,14 @@ fn is_long() -> bool {
 
 /// Returns the number of power cuts to check.
 fn cuts() -> u64 {
-    variable(CUTS, if is_long() { 1500 } else { 500 })
+    env_number(CUTS, if is_long() { 1500 } else { 500 })
 }
 
-fn variable(name: &str, default: u64) -> u64 {
+fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
 /// Creates a temporary directory, in memory if possible.
-fn directory() -> tempfile::TempDir {
+fn temp_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }

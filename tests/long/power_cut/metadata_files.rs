@@ -26,14 +26,14 @@ pub(crate) fn check(dir: &Path) -> Result<(), String> {
         let name = entry.map_err(|error| error.to_string())?.file_name().into_string().unwrap_or_default();
         if let Some(topic) = name.strip_suffix(".topic") {
             let text = read(&dir.join(&name))?.unwrap_or_default();
-            check_topic(dir, topic, &text).map_err(|wrong| format!("{name}: {wrong}"))?;
+            check_topic(dir, topic, &text).map_err(|failure| format!("{name}: {failure}"))?;
         }
     }
     Ok(())
 }
 
 /// Returns whether the directory has its `meta.properties`.
-pub(crate) fn are_there(dir: &Path) -> bool {
+pub(crate) fn has_meta_properties(dir: &Path) -> bool {
     dir.join(META_PROPERTIES).exists()
 }
 
@@ -51,19 +51,23 @@ fn check_topic(dir: &Path, topic: &str, text: &str) -> Result<(), String> {
     }
     let (id, count) = (value("topic.id=")?, value("partitions=")?.parse::<i32>().map_err(|error| error.to_string())?);
     // Only check the partitions that the topic file lists as materialized.
-    let made = text.lines().find_map(|line| line.strip_prefix("made:"));
-    let is_made = |number: &i32| made.is_none_or(|made| made.split_whitespace().any(|made| made == number.to_string()));
-    for number in (0..count).filter(is_made) {
+    let materialized = text.lines().find_map(|line| line.strip_prefix("made:"));
+    let is_materialized = |number: &i32| {
+        materialized.is_none_or(|materialized| {
+            materialized.split_whitespace().any(|materialized| materialized == number.to_string())
+        })
+    };
+    for number in (0..count).filter(is_materialized) {
         let dir = dir.join(format!("{topic}-{number}"));
-        for (name, is_whole) in [
+        for (name, is_complete) in [
             (
                 "partition.metadata",
                 (|text, id| text == format!("version: 0\ntopic_id: {id}")) as fn(&str, &str) -> bool,
             ),
-            ("leader-epoch-checkpoint", |text, _| are_epochs(text).is_some()),
+            ("leader-epoch-checkpoint", |text, _| validate_epochs(text).is_some()),
         ] {
             let text = read(&dir.join(name))?.ok_or_else(|| format!("{name} of partition {number} is missing"))?;
-            if !is_whole(&text, id) {
+            if !is_complete(&text, id) {
                 return Err(format!("{name} of partition {number} is truncated: {text:?}"));
             }
         }
@@ -72,7 +76,7 @@ fn check_topic(dir: &Path, topic: &str, text: &str) -> Result<(), String> {
 }
 
 /// Returns `Some` if `text` is a complete leader epoch file: a version, an entry count, and that many entries.
-fn are_epochs(text: &str) -> Option<()> {
+fn validate_epochs(text: &str) -> Option<()> {
     let entries = text.strip_prefix("0\n")?.strip_suffix('\n')?;
     let mut lines = entries.lines();
     let count: usize = lines.next()?.parse().ok()?;

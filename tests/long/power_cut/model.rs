@@ -10,7 +10,7 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
-use crate::workload::is_cleaned;
+use crate::workload::has_cleanup_policy;
 
 pub(crate) const GROUP: &str = "g";
 
@@ -19,14 +19,14 @@ pub(crate) const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// The duration of one call, as the number of disk operations at its start and at its return.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Event {
+pub(crate) struct CallSpan {
     pub(crate) began: usize,
     pub(crate) acked: usize,
 }
 
-impl Event {
+impl CallSpan {
     /// A call that completed before the first disk operation.
-    pub(crate) const ALWAYS: Event = Event { began: 0, acked: 0 };
+    pub(crate) const ALWAYS: CallSpan = CallSpan { began: 0, acked: 0 };
 
     /// Returns whether the call's effect must survive a power cut at `at`.
     pub(crate) fn is_done(self, at: usize) -> bool {
@@ -40,9 +40,9 @@ impl Event {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct World {
-    pub(crate) topics: Vec<Topic>,
-    pub(crate) backups: Vec<Backup>,
+pub(crate) struct WorkloadModel {
+    pub(crate) topics: Vec<TopicModel>,
+    pub(crate) backups: Vec<BackupModel>,
     /// The periods during which the directory was cleanly closed, in disk operations.
     pub(crate) closed: Vec<(usize, usize)>,
     /// The periods from the end of an open to the start of the next close, in disk operations.
@@ -51,30 +51,30 @@ pub(crate) struct World {
 
 /// The history of one topic, from its creation to its deletion. A later topic may reuse the name.
 #[derive(Clone, Debug)]
-pub(crate) struct Topic {
+pub(crate) struct TopicModel {
     pub(crate) name: String,
-    pub(crate) created: Event,
-    pub(crate) deleted: Option<Event>,
+    pub(crate) created: CallSpan,
+    pub(crate) deleted: Option<CallSpan>,
     /// The requested partition counts. The last one equals the length of `logs`.
-    pub(crate) counts: Vec<(Event, i32)>,
-    pub(crate) configs: Vec<(Event, TopicConfig)>,
-    pub(crate) logs: Vec<Log>,
+    pub(crate) counts: Vec<(CallSpan, i32)>,
+    pub(crate) configs: Vec<(CallSpan, TopicConfig)>,
+    pub(crate) logs: Vec<LogModel>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Log {
+pub(crate) struct LogModel {
     /// The records that were sent, indexed by offset.
-    pub(crate) sent: Vec<Sent>,
+    pub(crate) sent: Vec<SentRecord>,
     /// Pairs of an operation count and the offset below which records are durable from then on.
     pub(crate) durable: Vec<(usize, Offset)>,
-    pub(crate) starts: Vec<(Event, Offset)>,
-    pub(crate) commits: Vec<(Event, Offset)>,
+    pub(crate) starts: Vec<(CallSpan, Offset)>,
+    pub(crate) commits: Vec<(CallSpan, Offset)>,
     /// The offsets that the share group has accepted or rejected.
-    pub(crate) accepted: Vec<(Event, Offset)>,
+    pub(crate) accepted: Vec<(CallSpan, Offset)>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Sent {
+pub(crate) struct SentRecord {
     /// The number of disk operations when the record was sent.
     pub(crate) began: usize,
     /// The record's key, which is only set in compacted topics.
@@ -83,8 +83,8 @@ pub(crate) struct Sent {
     pub(crate) value: Option<Arc<str>>,
 }
 
-impl Sent {
-    pub(crate) fn to<'a>(&'a self, name: &'a TopicPartition) -> ProducerRecord<'a> {
+impl SentRecord {
+    pub(crate) fn to_producer_record<'a>(&'a self, name: &'a TopicPartition) -> ProducerRecord<'a> {
         let record = match (&self.value, self.key) {
             (Some(value), Some(key)) => ProducerRecord::new(name.topic(), &**value).key(key),
             (Some(value), None) => ProducerRecord::new(name.topic(), &**value),
@@ -93,29 +93,29 @@ impl Sent {
         record.partition(name.partition())
     }
 
-    fn is(&self, record: &Record<'_>) -> bool {
+    fn matches(&self, record: &Record<'_>) -> bool {
         let value = self.value.as_deref().map(str::as_bytes);
         record.key() == self.key.map(str::as_bytes) && record.value() == value
     }
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Backup {
+pub(crate) struct BackupModel {
     pub(crate) path: PathBuf,
-    pub(crate) made: Event,
+    pub(crate) created: CallSpan,
     /// The expected content of the backup.
-    pub(crate) world: World,
+    pub(crate) model: WorkloadModel,
 }
 
-impl Topic {
-    pub(crate) fn new(name: &str, created: Event, partitions: i32, config: TopicConfig) -> Self {
-        Topic {
+impl TopicModel {
+    pub(crate) fn new(name: &str, created: CallSpan, partitions: i32, config: TopicConfig) -> Self {
+        TopicModel {
             name: name.to_owned(),
             created,
             deleted: None,
             counts: vec![(created, partitions)],
             configs: vec![(created, config)],
-            logs: vec![Log::default(); partitions as usize],
+            logs: vec![LogModel::default(); partitions as usize],
         }
     }
 
@@ -126,7 +126,7 @@ impl Topic {
     pub(crate) fn is_compacted(&self) -> bool {
         [CleanupPolicy::Compact, CleanupPolicy::CompactAndDelete]
             .iter()
-            .any(|policy| is_cleaned(self.config(), *policy))
+            .any(|policy| has_cleanup_policy(self.config(), *policy))
     }
 
     pub(crate) fn partition(&self, number: usize) -> TopicPartition {
@@ -135,23 +135,23 @@ impl Topic {
 }
 
 /// Returns the values that are valid after a power cut at `at`: the last acknowledged one, and all requested since.
-fn possible<T: Clone>(list: &[(Event, T)], at: usize) -> Vec<T> {
+fn possible_values<T: Clone>(list: &[(CallSpan, T)], at: usize) -> Vec<T> {
     let last = list.iter().rposition(|(event, _)| event.is_done(at)).unwrap_or(0);
     list.iter().skip(last).filter(|(event, _)| event.has_begun(at)).map(|(_, value)| value.clone()).collect()
 }
 
-impl World {
+impl WorkloadModel {
     /// Returns the topics that have not been deleted.
-    pub(crate) fn live(&self) -> impl Iterator<Item = &Topic> {
+    pub(crate) fn live(&self) -> impl Iterator<Item = &TopicModel> {
         self.topics.iter().filter(|topic| topic.deleted.is_none())
     }
 
-    pub(crate) fn live_mut(&mut self) -> impl Iterator<Item = &mut Topic> {
+    pub(crate) fn live_mut(&mut self) -> impl Iterator<Item = &mut TopicModel> {
         self.topics.iter_mut().filter(|topic| topic.deleted.is_none())
     }
 
     /// Returns the sorted operation counts at which an acknowledgement was given.
-    pub(crate) fn promises(&self) -> Vec<usize> {
+    pub(crate) fn ack_positions(&self) -> Vec<usize> {
         let logs = || self.topics.iter().flat_map(|topic| &topic.logs);
         let durable = logs().flat_map(|log| log.durable.iter().map(|(at, _)| *at));
         let moved = logs()
@@ -167,24 +167,24 @@ impl World {
     }
 
     /// Returns the log of this partition in the most recent topic with its name.
-    pub(crate) fn log_of(&self, name: &TopicPartition) -> Option<&Log> {
+    pub(crate) fn log_of(&self, name: &TopicPartition) -> Option<&LogModel> {
         let topic = self.topics.iter().rev().find(|topic| topic.name == name.topic())?;
         topic.logs.get(name.partition() as usize)
     }
 
     /// Returns the log of this partition in the topic that may have its name after a power cut at `at`.
-    pub(crate) fn log_at(&self, at: usize, name: &TopicPartition) -> Option<&Log> {
+    pub(crate) fn log_at(&self, at: usize, name: &TopicPartition) -> Option<&LogModel> {
         let topic = self.topics.iter().find(|topic| topic.name == name.topic() && topic.may_exist(at))?;
         topic.logs.get(name.partition() as usize)
     }
 
     /// Returns whether no topic creation was acknowledged by `at`, so that the whole directory may be missing.
-    pub(crate) fn promises_nothing(&self, at: usize) -> bool {
+    pub(crate) fn may_be_missing(&self, at: usize) -> bool {
         !self.topics.iter().any(|topic| topic.created.is_done(at))
     }
 
     /// Returns whether a share group has completed any record.
-    pub(crate) fn is_shared(&self) -> bool {
+    pub(crate) fn has_share_progress(&self) -> bool {
         self.topics.iter().flat_map(|topic| &topic.logs).any(|log| !log.accepted.is_empty())
     }
 
@@ -207,45 +207,54 @@ impl World {
         if let Some(moved) = recovery.partitions.iter().find(|partition| partition.moved_start.is_some()) {
             return Err(format!("segments are missing: {moved:?}"));
         }
-        let found = broker.topics();
-        for topic in found.iter().filter(|topic| !topic.is_internal()) {
+        let rebased_on_recovered = broker.topics();
+        for topic in rebased_on_recovered.iter().filter(|topic| !topic.is_internal()) {
             let known = self.topics.iter().any(|known| known.name == topic.name() && known.may_exist(at));
             if !known {
                 return Err(format!("topic {} should not exist", topic.name()));
             }
         }
         for topic in self.topics.iter().filter(|topic| topic.may_exist(at)) {
-            match found.iter().find(|found| found.name() == topic.name) {
+            match rebased_on_recovered.iter().find(|rebased_on_recovered| rebased_on_recovered.name() == topic.name) {
                 None if topic.must_exist(at) => return Err(format!("topic {} is missing", topic.name)),
                 None => {}
-                Some(found) => topic.check(at, found, broker)?,
+                Some(rebased_on_recovered) => topic.check(at, rebased_on_recovered, broker)?,
             }
         }
         Ok(())
     }
 
     /// Returns a new model in which the recovered state of `broker` counts as acknowledged before the first operation.
-    pub(crate) fn found(&self, at: usize, broker: &Broker) -> World {
-        let topics = broker.topics().into_iter().filter(|topic| !topic.is_internal()).map(|found| {
-            let known = self.topics.iter().find(|known| known.name == found.name() && known.may_exist(at)).unwrap();
-            let mut topic = Topic::new(&known.name, Event::ALWAYS, found.partitions(), found.config().clone());
+    pub(crate) fn rebased_on_recovered(&self, at: usize, broker: &Broker) -> WorkloadModel {
+        let topics = broker.topics().into_iter().filter(|topic| !topic.is_internal()).map(|rebased_on_recovered| {
+            let known = self
+                .topics
+                .iter()
+                .find(|known| known.name == rebased_on_recovered.name() && known.may_exist(at))
+                .unwrap();
+            let mut topic = TopicModel::new(
+                &known.name,
+                CallSpan::ALWAYS,
+                rebased_on_recovered.partitions(),
+                rebased_on_recovered.config().clone(),
+            );
             for (number, log) in topic.logs.iter_mut().enumerate() {
-                let name = TopicPartition::new(found.name(), number as i32);
+                let name = TopicPartition::new(rebased_on_recovered.name(), number as i32);
                 let partition = broker.partition(&name).unwrap();
                 let (start, end) = (partition.log_start().unwrap(), partition.log_end().unwrap());
                 let sent = known.logs[number].sent.iter().take(end as usize);
-                log.sent = sent.map(|sent| Sent { began: 0, ..sent.clone() }).collect();
+                log.sent = sent.map(|sent| SentRecord { began: 0, ..sent.clone() }).collect();
                 log.durable = vec![(0, end)];
-                log.starts = vec![(Event::ALWAYS, start)];
-                log.commits = committed(broker, &name).into_iter().map(|offset| (Event::ALWAYS, offset)).collect();
+                log.starts = vec![(CallSpan::ALWAYS, start)];
+                log.commits = committed(broker, &name).into_iter().map(|offset| (CallSpan::ALWAYS, offset)).collect();
             }
             topic
         });
-        World { topics: topics.collect(), ..World::default() }
+        WorkloadModel { topics: topics.collect(), ..WorkloadModel::default() }
     }
 }
 
-impl Topic {
+impl TopicModel {
     fn may_exist(&self, at: usize) -> bool {
         self.created.has_begun(at) && !self.deleted.is_some_and(|deleted| deleted.is_done(at))
     }
@@ -255,23 +264,23 @@ impl Topic {
     }
 
     fn check(&self, at: usize, found: &thalweg::TopicDescription, broker: &Broker) -> Result<(), String> {
-        let counts = possible(&self.counts, at);
+        let counts = possible_values(&self.counts, at);
         if !counts.contains(&found.partitions()) {
             return Err(format!("topic {} has {} partitions, not {counts:?}", self.name, found.partitions()));
         }
-        if !possible(&self.configs, at).contains(found.config()) {
+        if !possible_values(&self.configs, at).contains(found.config()) {
             return Err(format!("topic {} has the wrong settings", self.name));
         }
         for (number, log) in self.logs.iter().enumerate().take(found.partitions() as usize) {
             let name = self.partition(number);
             let partition = broker.partition(&name).map_err(|error| error.to_string())?;
-            log.check(at, &partition, committed(broker, &name)).map_err(|wrong| format!("{name}: {wrong}"))?;
+            log.check(at, &partition, committed(broker, &name)).map_err(|failure| format!("{name}: {failure}"))?;
         }
         Ok(())
     }
 }
 
-impl Log {
+impl LogModel {
     fn check(&self, at: usize, partition: &Partition, committed: Option<Offset>) -> Result<(), String> {
         let text = |error: thalweg::Error| error.to_string();
         let (start, end) = (partition.log_start().map_err(text)?, partition.log_end().map_err(text)?);
@@ -284,7 +293,7 @@ impl Log {
         if high_watermark != end {
             return Err(format!("after opening, the high watermark is {high_watermark} and not the log end {end}"));
         }
-        let starts = possible(&self.starts, at);
+        let starts = possible_values(&self.starts, at);
         let (first, last) = (starts.iter().min().copied().unwrap_or(0), starts.iter().max().copied().unwrap_or(0));
         let first = if self.starts.iter().any(|(event, _)| event.is_done(at)) { first } else { 0 };
         if !(first..=last).contains(&start) || end < start {
@@ -293,7 +302,7 @@ impl Log {
             ));
         }
         self.check_records(partition, start, end)?;
-        let possible_commits = possible(&self.commits, at);
+        let possible_commits = possible_values(&self.commits, at);
         let none_is_possible = !self.commits.iter().any(|(event, _)| event.is_done(at));
         match committed {
             None if none_is_possible => Ok(()),
@@ -314,7 +323,7 @@ impl Log {
             }
             for record in records.iter() {
                 let offset = record.offset();
-                if offset < next || !self.sent.get(offset as usize).is_some_and(|sent| sent.is(&record)) {
+                if offset < next || !self.sent.get(offset as usize).is_some_and(|sent| sent.matches(&record)) {
                     let value = String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned();
                     return Err(format!(
                         "expected the record sent at offset {next} or later, but found offset {offset} with \

@@ -2,13 +2,13 @@
 
 use thalweg::simulation::SyncPoint;
 
-use crate::campaign::try_many;
-use crate::scenarios::STORIES;
-use crate::scripts::{SCRIPTS, try_all};
-use crate::workload_kind::Kind;
+use crate::campaign::search;
+use crate::scenarios::SCENARIOS;
+use crate::scripts::{SCRIPTS, check_every_cut};
+use crate::workload_kind::WorkloadKind;
 
 /// Sync points whose omission the workloads cannot detect, with the reason.
-const NOT_SHOWN: &[(SyncPoint, &str)] = &[
+const UNDETECTABLE: &[(SyncPoint, &str)] = &[
     (SyncPoint::EvictedSegment, "covered by its own test in the module `evicted_handle`"),
     (SyncPoint::RecoveredCopy, "needs failing syncs: see the module `failed_syncs`"),
     (
@@ -34,55 +34,55 @@ const NOT_SHOWN: &[(SyncPoint, &str)] = &[
     (SyncPoint::RepairName, "a repair uses the real disk"),
 ];
 
-fn kind(point: SyncPoint) -> Kind {
+fn workload_kind_for(point: SyncPoint) -> WorkloadKind {
     match point {
-        SyncPoint::CheckpointInPlace => Kind::Starved,
-        SyncPoint::CheckpointedSegment => Kind::Large,
-        SyncPoint::Backup => Kind::Backups,
-        SyncPoint::RecoveredNames | SyncPoint::CutCopy => Kind::Kills,
-        SyncPoint::TopicFile | SyncPoint::TopicFileName | SyncPoint::PartitionName => Kind::Topics,
-        _ => Kind::Mixed,
+        SyncPoint::CheckpointInPlace => WorkloadKind::InodeExhaustion,
+        SyncPoint::CheckpointedSegment => WorkloadKind::Large,
+        SyncPoint::Backup => WorkloadKind::Backups,
+        SyncPoint::RecoveredNames | SyncPoint::CutCopy => WorkloadKind::Kills,
+        SyncPoint::TopicFile | SyncPoint::TopicFileName | SyncPoint::PartitionName => WorkloadKind::Topics,
+        _ => WorkloadKind::Mixed,
     }
 }
 
 #[test]
 fn omitting_any_sync_point_is_detected() {
-    let states = crate::variable(crate::CONTROLS, 2000) as usize;
+    let states = crate::env_number(crate::CONTROLS, 2000) as usize;
     let only = std::env::var(crate::ONLY).ok();
     let mut unnoticed = Vec::new();
     if !crate::is_long() {
         println!("checking every third of {} sync points; set THALWEG_LONG to check all", SyncPoint::ALL.len());
     }
-    for (at, point) in SyncPoint::ALL.iter().enumerate() {
-        if !at.is_multiple_of(3) && only.is_none() && !crate::is_long() {
+    for (index, point) in SyncPoint::ALL.iter().enumerate() {
+        if !index.is_multiple_of(3) && only.is_none() && !crate::is_long() {
             continue;
         }
-        if NOT_SHOWN.iter().any(|(known, _)| known == point) && only.is_none() {
+        if UNDETECTABLE.iter().any(|(known, _)| known == point) && only.is_none() {
             continue;
         }
         if only.as_ref().is_some_and(|only| !only.split(',').any(|name| name == point.to_string())) {
             continue;
         }
-        let mut stories = STORIES.iter().filter(|(_, points)| points.contains(point)).peekable();
-        if stories.peek().is_some() {
-            for (number, (tell, _)) in stories.enumerate() {
-                match tell(Some(*point)) {
-                    Err(wrong) => println!("{point}, scenario {number}: {wrong:.300}"),
+        let mut scenarios = SCENARIOS.iter().filter(|(_, points)| points.contains(point)).peekable();
+        if scenarios.peek().is_some() {
+            for (number, (run_scenario, _)) in scenarios.enumerate() {
+                match run_scenario(Some(*point)) {
+                    Err(failure) => println!("{point}, scenario {number}: {failure:.300}"),
                     Ok(()) => unnoticed.push(format!("{point}, scenario {number}")),
                 }
             }
             continue;
         }
         let script = SCRIPTS.iter().find(|(_, points)| points.contains(point));
-        let (tried, wrong) = match script {
-            Some((script, _)) => try_all(*script, Some(*point), 50),
+        let (tried, failure) = match script {
+            Some((script, _)) => check_every_cut(*script, Some(*point), 50),
             None => {
-                let outcome = try_many(1, states, Some((Some(*point), kind(*point))));
-                (outcome.states.into_inner(), outcome.wrong.into_inner().unwrap())
+                let outcome = search(1, states, Some((Some(*point), workload_kind_for(*point))));
+                (outcome.states.into_inner(), outcome.failures.into_inner().unwrap())
             }
         };
-        println!("{point}: {tried} states, {}", wrong.first().map_or("nothing", |wrong| wrong));
-        if wrong.is_empty() {
+        println!("{point}: {tried} states, {}", failure.first().map_or("nothing", |failure| failure));
+        if failure.is_empty() {
             unnoticed.push(point.to_string());
         }
     }

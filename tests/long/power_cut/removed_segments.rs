@@ -10,21 +10,21 @@ use thalweg::{
 /// Without the directory sync, some segments reappear with gaps between them, and the next open removes them.
 #[test]
 fn reappearing_deleted_segments_are_not_treated_as_corruption() {
-    assert_eq!(first_wrong(None), (None, 0));
-    let (wrong, came_back) = first_wrong(Some(SyncPoint::RemovedSegment));
-    assert_eq!(wrong, None);
-    assert!(came_back > 0, "omitting the directory sync should make segments reappear");
+    assert_eq!(first_failure(None), (None, 0));
+    let (failure, reappeared) = first_failure(Some(SyncPoint::RemovedSegment));
+    assert_eq!(failure, None);
+    assert!(reappeared > 0, "omitting the directory sync should make segments reappear");
 }
 
 /// Checks power cuts with the sync `skipped_sync` disabled. Returns the first failure, if any, and the number of
 /// segments that reappeared.
-fn first_wrong(off: Option<SyncPoint>) -> (Option<String>, usize) {
+fn first_failure(skipped_sync: Option<SyncPoint>) -> (Option<String>, usize) {
     const COUNT: i64 = 40;
     const START: i64 = 30;
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let disk = SimulatedDisk::new();
-    if let Some(point) = off {
+    if let Some(point) = skipped_sync {
         disk.switch_off(point);
     }
     let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
@@ -35,7 +35,7 @@ fn first_wrong(off: Option<SyncPoint>) -> (Option<String>, usize) {
     }
     let name = TopicPartition::new("t", 0);
     assert_eq!(broker.partition(&name).unwrap().delete_records(START).unwrap(), START);
-    let mut came_back = 0;
+    let mut reappeared = 0;
     for seed in 0..20 {
         let after = dir.path().join(seed.to_string());
         disk.cut(&Cut { at: disk.operations(), survival: Survival::Some, seed }).write(&data, &after).unwrap();
@@ -44,14 +44,14 @@ fn first_wrong(off: Option<SyncPoint>) -> (Option<String>, usize) {
         let is_hole =
             |found: &&Finding| found.severity == Severity::Error && found.what.contains("the next one starts");
         let errors: Vec<_> = found.findings.iter().filter(is_hole).collect();
-        came_back += found.findings.iter().filter(|found| found.what.contains("below the log start")).count();
+        reappeared += found.findings.iter().filter(|found| found.what.contains("below the log start")).count();
         let repaired = repair(&after, &RepairOptions::new().cut_damage(true)).unwrap();
         let partition = Broker::open(&after).unwrap().partition(&name).unwrap();
         let ends = (partition.log_start().unwrap(), partition.log_end().unwrap());
         let is_left = verify(&after).unwrap().findings.iter().any(|found| found.what.contains("below the log start"));
         if ends != (START, COUNT) || !errors.is_empty() || is_left {
-            return (Some(format!("seed {seed}: {ends:?}, {errors:?}\n{repaired}")), came_back);
+            return (Some(format!("seed {seed}: {ends:?}, {errors:?}\n{repaired}")), reappeared);
         }
     }
-    (None, came_back)
+    (None, reappeared)
 }

@@ -11,11 +11,11 @@ use thalweg::{
 };
 
 /// The file name of a log's first segment.
-pub(crate) const FIRST: &str = "00000000000000000000.log";
+pub(crate) const FIRST_SEGMENT: &str = "00000000000000000000.log";
 
 /// A data directory on its own simulated disk.
-pub(crate) struct Story {
-    off: Option<SyncPoint>,
+pub(crate) struct Scenario {
+    skipped_sync: Option<SyncPoint>,
     dir: TempDir,
     pub(crate) disk: SimulatedDisk,
     pub(crate) data: PathBuf,
@@ -23,24 +23,24 @@ pub(crate) struct Story {
 
 /// A record as read from the log, with its leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedRecord {
     pub(crate) offset: Offset,
     pub(crate) epoch: i32,
     pub(crate) value: String,
 }
 
 /// The state of a data directory after a power cut, on a new simulated disk.
-pub(crate) struct After {
+pub(crate) struct CrashedDirectory {
     /// The disk operation at which the power was cut.
     pub(crate) at: usize,
     pub(crate) disk: SimulatedDisk,
     pub(crate) data: PathBuf,
 }
 
-impl Story {
-    pub(crate) fn begin(off: Option<SyncPoint>) -> Self {
-        let dir = crate::directory();
-        Story { off, disk: crate::workload::disk(off), data: dir.path().join("data"), dir }
+impl Scenario {
+    pub(crate) fn begin(skipped_sync: Option<SyncPoint>) -> Self {
+        let dir = crate::temp_dir();
+        Scenario { skipped_sync, disk: crate::workload::disk(skipped_sync), data: dir.path().join("data"), dir }
     }
 
     pub(crate) fn open(&self) -> Broker {
@@ -48,19 +48,19 @@ impl Story {
     }
 
     /// Switches to a new simulated disk, so that all current files count as durable.
-    pub(crate) fn is_settled(&mut self) {
-        self.disk = crate::workload::disk(self.off);
+    pub(crate) fn make_all_durable(&mut self) {
+        self.disk = crate::workload::disk(self.skipped_sync);
     }
 
     /// Creates a cleanly closed log with one batch per value, and returns its directory.
-    pub(crate) fn log(&mut self, config: TopicConfig, values: &[&str]) -> PathBuf {
+    pub(crate) fn create_log(&mut self, config: TopicConfig, values: &[&str]) -> PathBuf {
         let broker = self.open();
         broker.create_topic("t", 1, config).unwrap();
         for value in values {
             drop(send(&broker, value));
         }
         broker.close().unwrap();
-        self.is_settled();
+        self.make_all_durable();
         self.data.join("t-0")
     }
 
@@ -69,16 +69,21 @@ impl Story {
     }
 
     /// Simulates power cuts at every operation starting at `from`, and runs `check` on each resulting state.
-    pub(crate) fn cut(&self, from: usize, check: impl Fn(&After) -> Result<(), String>) -> Result<(), String> {
-        let choices = if self.off.is_some() { 100 } else { 3 }; // a negative control stops at its first failure
+    pub(crate) fn check_every_cut(
+        &self,
+        from: usize,
+        check: impl Fn(&CrashedDirectory) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let choices = if self.skipped_sync.is_some() { 100 } else { 3 }; // a negative control stops at its first failure
         let special = [Survival::Nothing, Survival::Entries, Survival::Content].map(|survival| (survival, 0));
         for (survival, seed) in special.into_iter().chain((1..=choices).map(|seed| (Survival::Some, seed))) {
             for at in from..=self.now() {
-                let (cut, after) = (Cut { at, survival, seed }, self.dir.path().join("after"));
-                let is_there = self.disk.cut(&cut).write(self.dir.path(), &after).unwrap();
-                let state = After { at, disk: crate::workload::disk(self.off), data: after.join("data") };
-                let outcome = if is_there { check(&state) } else { Ok(()) };
-                outcome.map_err(|wrong| format!("{cut}: {wrong}"))?;
+                let (check_every_cut, after) = (Cut { at, survival, seed }, self.dir.path().join("after"));
+                let exists = self.disk.cut(&check_every_cut).write(self.dir.path(), &after).unwrap();
+                let state =
+                    CrashedDirectory { at, disk: crate::workload::disk(self.skipped_sync), data: after.join("data") };
+                let outcome = if exists { check(&state) } else { Ok(()) };
+                outcome.map_err(|failure| format!("{check_every_cut}: {failure}"))?;
                 fs::remove_dir_all(&after).unwrap();
             }
         }
@@ -86,7 +91,7 @@ impl Story {
     }
 }
 
-impl After {
+impl CrashedDirectory {
     /// Opens the directory, and fails if recovery finds corruption.
     pub(crate) fn open(&self) -> Result<Broker, String> {
         let broker = self.disk.open_broker(&self.data, BrokerConfig::new()).map_err(|error| error.to_string())?;
@@ -98,11 +103,12 @@ impl After {
     pub(crate) fn values(&self) -> Result<Vec<String>, String> {
         let broker = self.open()?;
         let mut found = read(&broker)?;
-        found.push(Seen { value: "one more".to_owned(), ..send(&broker, "one more")? });
+        found.push(ObservedRecord { value: "one more".to_owned(), ..send(&broker, "one more")? });
         self.disk.kill_broker(broker);
         let again = read(&self.open()?)?;
-        let of = |seen: &[Seen]| seen.iter().map(|seen| (seen.offset, seen.value.clone())).collect::<Vec<_>>();
-        if of(&found) != of(&again) {
+        let offsets_and_values =
+            |seen: &[ObservedRecord]| seen.iter().map(|seen| (seen.offset, seen.value.clone())).collect::<Vec<_>>();
+        if offsets_and_values(&found) != offsets_and_values(&again) {
             return Err(format!("after reopening, the log has {again:?} instead of {found:?}"));
         }
         found.pop();
@@ -115,15 +121,15 @@ pub(crate) fn name() -> TopicPartition {
 }
 
 /// Sends one record and waits for its acknowledgement.
-pub(crate) fn send(broker: &Broker, value: &str) -> Result<Seen, String> {
+pub(crate) fn send(broker: &Broker, value: &str) -> Result<ObservedRecord, String> {
     let producer = broker.producer(ProducerConfig::new()).map_err(|error| error.to_string())?;
     let sent = producer.send(ProducerRecord::new("t", value).partition(0)).map_err(|error| error.to_string())?;
     let metadata = sent.wait().map_err(|error| format!("append failed: {error}"))?;
-    Ok(Seen { offset: metadata.offset, epoch: -1, value: value.to_owned() })
+    Ok(ObservedRecord { offset: metadata.offset, epoch: -1, value: value.to_owned() })
 }
 
 /// Returns all readable records of the log.
-pub(crate) fn read(broker: &Broker) -> Result<Vec<Seen>, String> {
+pub(crate) fn read(broker: &Broker) -> Result<Vec<ObservedRecord>, String> {
     let text = |error: thalweg::Error| error.to_string();
     let partition = broker.partition(&name()).map_err(text)?;
     let (mut next, end) = (partition.log_start().map_err(text)?, partition.high_watermark().map_err(text)?);
@@ -136,7 +142,7 @@ pub(crate) fn read(broker: &Broker) -> Result<Vec<Seen>, String> {
             let offset = record.offset();
             let epoch = epochs.iter().rev().find(|(base, _)| *base <= offset).map_or(-1, |(_, epoch)| *epoch);
             let value = String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned();
-            seen.push(Seen { offset, epoch, value });
+            seen.push(ObservedRecord { offset, epoch, value });
         }
         if records.next_offset() <= next {
             return Err(format!("no record is readable at offset {next}, below the high watermark {end}"));

@@ -7,18 +7,18 @@ use std::thread;
 use thalweg::simulation::{Cut, Survival, SyncPoint};
 use thalweg::{Durability, TopicConfig, TopicPartition};
 
-use crate::crash_state::try_cut;
+use crate::crash_state::check_cut;
 use crate::workload::Workload;
-use crate::workload_kind::Kind;
+use crate::workload_kind::WorkloadKind;
 
 /// A fixed sequence of workload steps.
 pub(crate) type Script = fn(&mut Workload);
 
 /// The scripts, each with the sync points that it shows to be necessary.
 pub(crate) const SCRIPTS: &[(Script, &[SyncPoint])] =
-    &[(killed_with_room_behind, &[]), (backup_that_ends_with_a_segment, &[])];
+    &[(kill_with_preallocated_tail, &[]), (backup_at_segment_boundary, &[])];
 
-fn killed_with_room_behind(workload: &mut Workload) {
+fn kill_with_preallocated_tail(workload: &mut Workload) {
     workload.create_topic_as("a", 1, TopicConfig::new().preallocate(true).internal_segment_bytes(2000));
     let name = TopicPartition::new("a", 0);
     for _ in 0..4 {
@@ -29,59 +29,59 @@ fn killed_with_room_behind(workload: &mut Workload) {
     workload.reopen();
     workload.flush();
     workload.send_to(&name, 10);
-    workload.settle();
+    workload.wait_for_acks();
     workload.flush();
 }
 
-fn backup_that_ends_with_a_segment(workload: &mut Workload) {
+fn backup_at_segment_boundary(workload: &mut Workload) {
     workload.create_topic_as("a", 1, TopicConfig::new().internal_segment_bytes(2000).durability(Durability::Fsync));
     let name = TopicPartition::new("a", 0);
     workload.send_to(&name, 1200);
-    workload.settle();
+    workload.wait_for_acks();
     workload.send_to(&name, 1200); // goes into the next segment, and is not synced
     workload.run_timers();
     workload.back_up();
-    workload.settle();
+    workload.wait_for_acks();
 }
 
 /// Checks a power cut at every operation of a script, with three fixed and `choices` random survival patterns. Returns
 /// the number of states checked and the failures.
-pub(crate) fn try_all(script: Script, off: Option<SyncPoint>, choices: u64) -> (usize, Vec<String>) {
-    let dir = crate::directory();
-    let mut workload = Workload::begin(off, &dir.path().join("data"), 0, Kind::Mixed);
+pub(crate) fn check_every_cut(script: Script, skipped_sync: Option<SyncPoint>, choices: u64) -> (usize, Vec<String>) {
+    let dir = crate::temp_dir();
+    let mut workload = Workload::begin(skipped_sync, &dir.path().join("data"), 0, WorkloadKind::Mixed);
     let began = workload.disk.operations();
     script(&mut workload);
-    let places: Vec<_> = (began..=workload.disk.operations()).collect();
-    let (states, wrong) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let positions: Vec<_> = (began..=workload.disk.operations()).collect();
+    let (states, failures) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     thread::scope(|scope| {
-        for places in places.chunks(places.len().div_ceil(2)) {
-            let (workload, states, wrong) = (&workload, &states, &wrong);
+        for positions in positions.chunks(positions.len().div_ceil(2)) {
+            let (workload, states, failures) = (&workload, &states, &failures);
             scope.spawn(move || {
-                for at in places {
+                for at in positions {
                     let special =
                         [Survival::Nothing, Survival::Entries, Survival::Content].map(|survival| (survival, 0));
                     for (survival, seed) in special.into_iter().chain((1..=choices).map(|seed| (Survival::Some, seed)))
                     {
-                        if !wrong.lock().unwrap().is_empty() {
+                        if !failures.lock().unwrap().is_empty() {
                             return;
                         }
                         states.fetch_add(1, Ordering::Relaxed);
-                        if let Err(found) = try_cut(workload, 0, Cut { at: *at, survival, seed }) {
-                            wrong.lock().unwrap().push(found);
+                        if let Err(found) = check_cut(workload, 0, Cut { at: *at, survival, seed }) {
+                            failures.lock().unwrap().push(found);
                         }
                     }
                 }
             });
         }
     });
-    (states.into_inner(), wrong.into_inner().unwrap())
+    (states.into_inner(), failures.into_inner().unwrap())
 }
 
 #[test]
 fn scripted_workloads_survive_a_power_cut_at_every_operation() {
     for (number, (script, _)) in SCRIPTS.iter().enumerate() {
-        let (states, wrong) = try_all(*script, None, 1);
+        let (states, failures) = check_every_cut(*script, None, 1);
         println!("script {number}: {states} states");
-        assert!(wrong.is_empty(), "script {number}: {wrong:#?}");
+        assert!(failures.is_empty(), "script {number}: {failures:#?}");
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use thalweg::queue::{AcknowledgementMode, ShareConsumer, ShareConsumerConfig};
 use thalweg::{Broker, FetchOptions, Offset, TopicPartition};
 
-use crate::campaign::try_many;
-use crate::model::World;
-use crate::workload_kind::Kind;
+use crate::campaign::search;
+use crate::model::WorkloadModel;
+use crate::workload_kind::WorkloadKind;
 
 /// Creates a share consumer with limits so high that no record is dead-lettered or held back.
 pub(crate) fn member(broker: &Broker, topics: &[&str], count: usize) -> ShareConsumer {
@@ -27,15 +27,15 @@ pub(crate) fn member(broker: &Broker, topics: &[&str], count: usize) -> ShareCon
 /// Compares the records that the group receives after a power cut at `at` with its acknowledgements. The last `new`
 /// records of each partition were sent after the cut, and must be delivered even if their offsets were accepted before
 /// it.
-pub(crate) fn check(at: usize, world: &World, broker: &Broker, new: Offset) -> Result<(), String> {
+pub(crate) fn check(at: usize, model: &WorkloadModel, broker: &Broker, new: Offset) -> Result<(), String> {
     let delivered = delivered(broker);
     for topic in broker.topics().iter().filter(|topic| !topic.is_internal()) {
         for number in 0..topic.partitions() {
             let name = TopicPartition::new(topic.name(), number);
             let end = broker.partition(&name).unwrap().log_end().unwrap() - new;
-            let accepted = |is_so: &dyn Fn(&crate::model::Event) -> bool| -> BTreeSet<Offset> {
-                let log = world.log_at(at, &name);
-                let accepted = log.iter().flat_map(|log| &log.accepted).filter(|(event, _)| is_so(event));
+            let accepted = |matches_event: &dyn Fn(&crate::model::CallSpan) -> bool| -> BTreeSet<Offset> {
+                let log = model.log_at(at, &name);
+                let accepted = log.iter().flat_map(|log| &log.accepted).filter(|(event, _)| matches_event(event));
                 accepted.map(|(_, offset)| *offset).filter(|offset| *offset < end).collect()
             };
             let (must_be_done, may_be_done) =
@@ -58,14 +58,14 @@ pub(crate) fn check(at: usize, world: &World, broker: &Broker, new: Offset) -> R
 }
 
 /// Records in the model that every existing record that is no longer delivered counts as accepted from now on.
-pub(crate) fn note_done(world: &mut World, broker: &Broker) {
+pub(crate) fn record_accepted(model: &mut WorkloadModel, broker: &Broker) {
     let delivered = delivered(broker);
-    for topic in &mut world.topics {
+    for topic in &mut model.topics {
         for number in 0..topic.logs.len() {
             let name = topic.partition(number);
             let done =
                 existing(broker, &name).into_iter().filter(|offset| !delivered.contains(&(name.clone(), *offset)));
-            topic.logs[number].accepted = done.map(|offset| (crate::model::Event::ALWAYS, offset)).collect();
+            topic.logs[number].accepted = done.map(|offset| (crate::model::CallSpan::ALWAYS, offset)).collect();
         }
     }
 }
@@ -96,7 +96,7 @@ fn existing(broker: &Broker, name: &TopicPartition) -> Vec<Offset> {
 #[test]
 fn share_group_redelivers_exactly_the_unaccepted_records_after_a_power_cut() {
     let states = crate::cuts() as usize / 6;
-    let outcome = try_many(crate::variable(crate::SEED, 1), states, Some((None, Kind::Shared)));
-    let wrong = outcome.wrong.into_inner().unwrap();
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    let outcome = search(crate::env_number(crate::SEED, 1), states, Some((None, WorkloadKind::ShareGroup)));
+    let failures = outcome.failures.into_inner().unwrap();
+    assert!(failures.is_empty(), "{failures:#?}");
 }

@@ -8,7 +8,7 @@ use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{BrokerConfig, Durability, TopicConfig};
 
 use crate::compacted;
-use crate::scenario::{After, Story, read, send};
+use crate::scenario::{CrashedDirectory, Scenario, read, send};
 
 #[test]
 fn compacted_records_survive_reappearing_file_names() {
@@ -19,22 +19,22 @@ fn compacted_records_survive_reappearing_file_names() {
 
 /// Cuts the power throughout the second of two compactions. `prepare` runs on the partition's directory before each open.
 fn search_compactions(prepare: fn(&Path)) -> Result<(), String> {
-    let story = Story::begin(None);
-    let broker = story.open();
+    let scenario = Scenario::begin(None);
+    let broker = scenario.open();
     compacted::create_topic(&broker, 300);
     compacted::send(&broker, &["a1", "a2", "a3", "b1", "a4", "a5", "a6", "c1", "a7", "f1", "a8", "a9", "g1"]);
     broker.compact_now().unwrap();
     compacted::send(&broker, &["c2", "a1", "a2", "c3", "a3", "a4", "d1", "e1", "e2"]);
-    let (sent, expected) = (story.now(), compacted::latest(&broker)?);
+    let (sent, expected) = (scenario.now(), compacted::latest(&broker)?);
     assert!(broker.compact_now().unwrap().records_removed > 0);
-    story.disk.kill_broker(broker);
-    for (at, seed) in (sent..=story.now()).flat_map(|at| (0..5).map(move |seed| (at, at as u64 * 5 + seed))) {
-        let (cut, dir) = (Cut { at, survival: Survival::OldNames, seed }, crate::directory());
-        let mut survived = story.disk.cut(&cut);
-        survived.write(&story.data, dir.path()).unwrap();
+    scenario.disk.kill_broker(broker);
+    for (at, seed) in (sent..=scenario.now()).flat_map(|at| (0..5).map(move |seed| (at, at as u64 * 5 + seed))) {
+        let (cut, dir) = (Cut { at, survival: Survival::OldNames, seed }, crate::temp_dir());
+        let mut survived = scenario.disk.cut(&cut);
+        survived.write(&scenario.data, dir.path()).unwrap();
         prepare(&dir.path().join("t-0"));
-        let after = After { at, disk: SimulatedDisk::after(&survived), data: dir.path().to_owned() };
-        compacted::is_still(&after, &expected).map_err(|wrong| format!("{cut}: {wrong}"))?;
+        let after = CrashedDirectory { at, disk: SimulatedDisk::after(&survived), data: dir.path().to_owned() };
+        compacted::check_latest_values(&after, &expected).map_err(|failure| format!("{cut}: {failure}"))?;
     }
     Ok(())
 }
@@ -61,21 +61,21 @@ fn records_beyond_the_file_length_stay_lost_after_a_second_cut() {
 }
 
 /// The first cut keeps the data of unsynced appends but not the file length. The second one hits the appends that replace them.
-fn search_second_cuts(mode: Durability, reopens: bool, off: Option<SyncPoint>) -> Result<(), String> {
-    let mut story = Story::begin(None);
-    story.log(TopicConfig::new().durability(mode), &["synced"]);
-    let broker = story.open();
+fn search_second_cuts(mode: Durability, reopens: bool, skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let mut scenario = Scenario::begin(None);
+    scenario.create_log(TopicConfig::new().durability(mode), &["synced"]);
+    let broker = scenario.open();
     for number in 0..6 {
         send(&broker, &format!("old {number}"))?;
     }
-    let at = story.now();
-    story.disk.kill_broker(broker);
+    let at = scenario.now();
+    scenario.disk.kill_broker(broker);
     for seed in 0..24 {
-        let dir = crate::directory();
-        let mut survived = story.disk.cut(&Cut { at, survival: Survival::Some, seed });
-        survived.write(&story.data, dir.path()).unwrap();
+        let dir = crate::temp_dir();
+        let mut survived = scenario.disk.cut(&Cut { at, survival: Survival::Some, seed });
+        survived.write(&scenario.data, dir.path()).unwrap();
         let disk = SimulatedDisk::after(&survived);
-        if let Some(point) = off {
+        if let Some(point) = skipped_sync {
             disk.switch_off(point);
         }
         let open = || disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
@@ -89,9 +89,10 @@ fn search_second_cuts(mode: Durability, reopens: bool, off: Option<SyncPoint>) -
         let (sent, at) = (read(&broker)?, disk.operations());
         disk.kill_broker(broker);
         for survival in [Survival::Lengths, Survival::Some] {
-            let again = crate::directory();
+            let again = crate::temp_dir();
             disk.cut(&Cut { at, survival, seed }).write(dir.path(), again.path()).unwrap();
-            let found = read(&After { at, disk: SimulatedDisk::new(), data: again.path().to_owned() }.open()?)?;
+            let found =
+                read(&CrashedDirectory { at, disk: SimulatedDisk::new(), data: again.path().to_owned() }.open()?)?;
             if !sent.starts_with(&found) {
                 return Err(format!("seed {seed}, {survival:?}: {found:?}"));
             }

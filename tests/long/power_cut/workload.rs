@@ -11,20 +11,20 @@ use thalweg::{
     TopicPartition,
 };
 
-use crate::model::{Backup, Event, GROUP, KEYS, Sent, Topic, World};
+use crate::model::{BackupModel, CallSpan, GROUP, KEYS, SentRecord, TopicModel, WorkloadModel};
 use crate::random::Random;
-use crate::workload_kind::{Kind, Step};
+use crate::workload_kind::{WorkloadKind, WorkloadStep};
 
 const MS: Duration = Duration::from_millis(1);
 
 /// A broker on a simulated disk, with the model of what it has acknowledged.
 pub(crate) struct Workload {
-    kind: Kind,
+    kind: WorkloadKind,
     pub(crate) disk: SimulatedDisk,
     /// The sync point that is disabled, both on this disk and on the disks after a power cut.
-    pub(crate) switched_off: Option<SyncPoint>,
+    pub(crate) skipped_sync: Option<SyncPoint>,
     pub(crate) dir: PathBuf,
-    pub(crate) world: World,
+    pub(crate) model: WorkloadModel,
     random: Random,
     open: Option<(Broker, Producer)>,
     /// The acknowledgements that have not been waited for, with their partitions.
@@ -33,9 +33,9 @@ pub(crate) struct Workload {
 }
 
 /// Creates a simulated disk on which the syncs at `skipped_sync` do nothing.
-pub(crate) fn disk(switched_off: Option<SyncPoint>) -> SimulatedDisk {
+pub(crate) fn disk(skipped_sync: Option<SyncPoint>) -> SimulatedDisk {
     let disk = SimulatedDisk::new();
-    if let Some(point) = switched_off {
+    if let Some(point) = skipped_sync {
         disk.switch_off(point);
     }
     disk
@@ -51,13 +51,13 @@ fn producer(broker: &Broker) -> Producer {
 
 impl Workload {
     /// Opens a new broker in `dir`.
-    pub(crate) fn begin(switched_off: Option<SyncPoint>, dir: &Path, seed: u64, kind: Kind) -> Self {
+    pub(crate) fn begin(skipped_sync: Option<SyncPoint>, dir: &Path, seed: u64, kind: WorkloadKind) -> Self {
         let mut workload = Workload {
             kind,
-            disk: disk(switched_off),
-            switched_off,
+            disk: disk(skipped_sync),
+            skipped_sync,
             dir: dir.to_owned(),
-            world: World::default(),
+            model: WorkloadModel::default(),
             random: Random(seed),
             open: None,
             pending: Vec::new(),
@@ -69,8 +69,14 @@ impl Workload {
     }
 
     /// Runs a workload of `steps` random steps in `dir`, and then closes or kills the broker.
-    pub(crate) fn run(switched_off: Option<SyncPoint>, dir: &Path, seed: u64, kind: Kind, steps: usize) -> Self {
-        let mut workload = Workload::begin(switched_off, dir, seed, kind);
+    pub(crate) fn run(
+        skipped_sync: Option<SyncPoint>,
+        dir: &Path,
+        seed: u64,
+        kind: WorkloadKind,
+        steps: usize,
+    ) -> Self {
+        let mut workload = Workload::begin(skipped_sync, dir, seed, kind);
         for _ in 0..1 + workload.random.below(2) {
             workload.create_topic();
         }
@@ -98,37 +104,37 @@ impl Workload {
         self.disk.operations()
     }
 
-    fn step(&mut self, step: Step) {
+    fn step(&mut self, step: WorkloadStep) {
         match step {
-            Step::Send => self.send(1, true),
-            Step::SendMany => {
+            WorkloadStep::Send => self.send(1, true),
+            WorkloadStep::SendMany => {
                 let count = 2 + self.random.below(20);
                 self.send(count, true);
             }
-            Step::SendAsync => {
+            WorkloadStep::SendAsync => {
                 let count = 1 + self.random.below(6);
                 self.send(count, false);
             }
-            Step::Settle => self.settle(),
-            Step::Flush => self.flush(),
-            Step::Timers => self.run_timers(),
-            Step::Retain => self.retain(),
-            Step::DeleteRecords => self.delete_records(),
-            Step::Commit => self.commit(),
-            Step::CreateTopic => self.create_topic(),
-            Step::DeleteTopic => self.delete_topic(),
-            Step::AlterTopic => self.alter_topic(),
-            Step::CreatePartitions => self.create_partitions(),
-            Step::BackUp => self.back_up(),
-            Step::Reopen => {
+            WorkloadStep::WaitForAcks => self.wait_for_acks(),
+            WorkloadStep::Flush => self.flush(),
+            WorkloadStep::Timers => self.run_timers(),
+            WorkloadStep::Retain => self.enforce_retention(),
+            WorkloadStep::DeleteRecords => self.delete_records(),
+            WorkloadStep::Commit => self.commit(),
+            WorkloadStep::CreateTopic => self.create_topic(),
+            WorkloadStep::DeleteTopic => self.delete_topic(),
+            WorkloadStep::AlterTopic => self.alter_topic(),
+            WorkloadStep::CreatePartitions => self.create_partitions(),
+            WorkloadStep::BackUp => self.back_up(),
+            WorkloadStep::Reopen => {
                 self.close();
                 self.reopen();
             }
-            Step::Kill => {
+            WorkloadStep::Kill => {
                 self.kill();
                 self.reopen();
             }
-            Step::KillUnheard => {
+            WorkloadStep::KillAfterLostWritebackError => {
                 if let Some(name) = self.pick_partition() {
                     let dir = self.dir.join(name.to_string());
                     let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
@@ -139,44 +145,44 @@ impl Workload {
                 self.kill();
                 self.reopen();
             }
-            Step::Tick => Background::of(self.broker()).tick(),
-            Step::Compact => self.compact(),
-            Step::Starve => self.starve(),
-            Step::Large => self.send_much(),
-            Step::Share => self.share(),
+            WorkloadStep::Tick => Background::of(self.broker()).tick(),
+            WorkloadStep::Compact => self.compact(),
+            WorkloadStep::ExhaustInodes => self.run_without_inodes(),
+            WorkloadStep::Large => self.send_large_records(),
+            WorkloadStep::Share => self.share(),
         }
-        self.note_visible();
+        self.record_visible_as_durable();
     }
 
     /// Records the visible records as durable in topics that have always had the durability `fsync`.
-    fn note_visible(&mut self) {
+    fn record_visible_as_durable(&mut self) {
         let now = self.now();
         let Some((broker, _)) = &self.open else { return };
-        for topic in self.world.live_mut() {
-            let always = topic.configs.iter().all(|(_, config)| is_of(config, Durability::Fsync));
+        for topic in self.model.live_mut() {
+            let always = topic.configs.iter().all(|(_, config)| has_durability(config, Durability::Fsync));
             if !always {
                 continue;
             }
             for number in 0..topic.logs.len() {
                 let end = broker.partition(&topic.partition(number)).unwrap().high_watermark().unwrap();
-                topic.logs[number].promise(now, end);
+                topic.logs[number].record_durable(now, end);
             }
         }
     }
 
     fn pick_partition(&mut self) -> Option<TopicPartition> {
         let partitions: Vec<_> =
-            self.world.live().flat_map(|topic| (0..topic.logs.len()).map(|number| topic.partition(number))).collect();
+            self.model.live().flat_map(|topic| (0..topic.logs.len()).map(|number| topic.partition(number))).collect();
         if partitions.is_empty() { None } else { Some(partitions[self.random.below(partitions.len())].clone()) }
     }
 
     fn pick_topic(&mut self) -> Option<String> {
-        let names: Vec<_> = self.world.live().map(|topic| topic.name.clone()).collect();
+        let names: Vec<_> = self.model.live().map(|topic| topic.name.clone()).collect();
         if names.is_empty() { None } else { Some(names[self.random.below(names.len())].clone()) }
     }
 
-    fn topic(&mut self, name: &str) -> &mut Topic {
-        self.world.live_mut().find(|topic| topic.name == name).unwrap()
+    fn topic(&mut self, name: &str) -> &mut TopicModel {
+        self.model.live_mut().find(|topic| topic.name == name).unwrap()
     }
 
     fn send(&mut self, count: usize, waits: bool) {
@@ -186,7 +192,7 @@ impl Workload {
             self.send_to(&name, padding);
         }
         if waits {
-            self.settle();
+            self.wait_for_acks();
         }
     }
 
@@ -198,20 +204,20 @@ impl Workload {
         let began = self.now();
         let key = self.topic(name.topic()).is_compacted().then(|| self.random.pick(&KEYS));
         let is_tombstone = key.is_some() && self.random.percent(20);
-        let sent = Sent { began, key, value: (!is_tombstone).then_some(value) };
-        let ack = self.producer().send(sent.to(name)).unwrap();
+        let sent = SentRecord { began, key, value: (!is_tombstone).then_some(value) };
+        let ack = self.producer().send(sent.to_producer_record(name)).unwrap();
         let number = name.partition() as usize;
         self.topic(name.topic()).logs[number].sent.push(sent);
         self.pending.push((name.clone(), ack));
     }
 
     /// Waits for all pending acknowledgements, and records them in the model.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn wait_for_acks(&mut self) {
         for (name, ack) in std::mem::take(&mut self.pending) {
             let metadata = ack.wait().unwrap();
             let now = self.now();
             if metadata.durability == Durability::Fsync {
-                self.topic(name.topic()).logs[name.partition() as usize].promise(now, metadata.offset + 1);
+                self.topic(name.topic()).logs[name.partition() as usize].record_durable(now, metadata.offset + 1);
             }
         }
     }
@@ -220,10 +226,10 @@ impl Workload {
         Background::of(self.broker()).flush();
         let now = self.now();
         let (broker, _) = self.open.as_ref().unwrap();
-        for topic in self.world.live_mut().filter(|topic| !is_of(topic.config(), Durability::Os)) {
+        for topic in self.model.live_mut().filter(|topic| !has_durability(topic.config(), Durability::Os)) {
             for number in 0..topic.logs.len() {
                 let end = broker.partition(&topic.partition(number)).unwrap().log_end().unwrap();
-                topic.logs[number].promise(now, end);
+                topic.logs[number].record_durable(now, end);
             }
         }
     }
@@ -233,13 +239,13 @@ impl Workload {
         Background::of(self.broker()).run_timers();
     }
 
-    fn retain(&mut self) {
+    fn enforce_retention(&mut self) {
         let began = self.now();
         if self.random.percent(30) {
             self.disk.clock().advance(Duration::from_secs(40));
         }
         Background::of(self.broker()).enforce_retention().unwrap();
-        self.note_starts(began);
+        self.record_log_starts(began);
     }
 
     pub(crate) fn compact(&mut self) {
@@ -250,15 +256,15 @@ impl Workload {
         }
     }
 
-    fn note_starts(&mut self, began: usize) {
+    fn record_log_starts(&mut self, began: usize) {
         let acked = self.now();
         let (broker, _) = self.open.as_ref().unwrap();
-        for topic in self.world.live_mut() {
+        for topic in self.model.live_mut() {
             for number in 0..topic.logs.len() {
                 let start = broker.partition(&topic.partition(number)).unwrap().log_start().unwrap();
                 let starts = &mut topic.logs[number].starts;
                 if starts.last().map_or(0, |(_, last)| *last) < start {
-                    starts.push((Event { began, acked }, start));
+                    starts.push((CallSpan { began, acked }, start));
                 }
             }
         }
@@ -266,14 +272,14 @@ impl Workload {
 
     fn delete_records(&mut self) {
         let Some(name) = self.pick_partition() else { return };
-        if is_cleaned(self.topic(name.topic()).config(), CleanupPolicy::Compact) {
+        if has_cleanup_policy(self.topic(name.topic()).config(), CleanupPolicy::Compact) {
             return; // a compact-only topic rejects `delete_records`
         }
         let partition = self.broker().partition(&name).unwrap();
         let before = self.random.below(partition.high_watermark().unwrap() as usize + 1);
         let began = self.now();
         partition.delete_records(before as i64).unwrap();
-        self.note_starts(began);
+        self.record_log_starts(began);
     }
 
     fn commit(&mut self) {
@@ -284,7 +290,7 @@ impl Workload {
         let mut consumer = self.broker().consumer(config).unwrap();
         let began = self.now();
         consumer.commit_sync_offsets(&[(name.clone(), offset.into())]).unwrap();
-        let event = Event { began, acked: self.now() };
+        let event = CallSpan { began, acked: self.now() };
         self.topic(name.topic()).logs[name.partition() as usize].commits.push((event, offset));
     }
 
@@ -304,12 +310,12 @@ impl Workload {
             }
         }
         let began = self.now();
-        let is_heard = self.random.percent(70);
+        let is_awaited = self.random.percent(70);
         let acks = member.commit_async().unwrap();
-        for (_, ack) in acks.into_iter().filter(|_| is_heard) {
+        for (_, ack) in acks.into_iter().filter(|_| is_awaited) {
             ack.wait().unwrap();
         }
-        let event = Event { began, acked: if is_heard { self.now() } else { usize::MAX } };
+        let event = CallSpan { began, acked: if is_awaited { self.now() } else { usize::MAX } };
         let topic = self.topic(&name);
         for (number, offset) in done {
             topic.logs[number].accepted.push((event, offset));
@@ -327,14 +333,18 @@ impl Workload {
         let (kind, random) = (self.kind, &mut self.random);
         let durability = random.pick(&[Durability::Fsync, Durability::Fsync, Durability::Interval, Durability::Os]);
         let durability = match kind {
-            Kind::Kills => Durability::Fsync,
-            Kind::Believed => random.pick(&[Durability::Os, Durability::Interval]),
+            WorkloadKind::Kills => Durability::Fsync,
+            WorkloadKind::UnsyncedKills => random.pick(&[Durability::Os, Durability::Interval]),
             _ => durability,
         };
         let config = TopicConfig::new()
             .durability(durability)
             .preallocate(random.percent(40))
-            .internal_segment_bytes(random.pick(if kind == Kind::Kills { &[2000] } else { &[2000, 4000, 20_000] }))
+            .internal_segment_bytes(random.pick(if kind == WorkloadKind::Kills {
+                &[2000]
+            } else {
+                &[2000, 4000, 20_000]
+            }))
             .index_interval_bytes(random.pick(&[0, 500, 4096]));
         let config = if is_compacted {
             let policy = random.pick(&[CleanupPolicy::Compact, CleanupPolicy::CompactAndDelete]);
@@ -350,7 +360,7 @@ impl Workload {
     }
 
     fn create_topic(&mut self) {
-        let free = ["a", "b", "c"].into_iter().find(|name| self.world.live().all(|topic| topic.name != *name));
+        let free = ["a", "b", "c"].into_iter().find(|name| self.model.live().all(|topic| topic.name != *name));
         let Some(name) = free else { return };
         let percent = self.kind.compacted_percent();
         let is_compacted = percent > 0 && self.random.percent(percent);
@@ -361,8 +371,8 @@ impl Workload {
     pub(crate) fn create_topic_as(&mut self, name: &str, partitions: i32, config: TopicConfig) {
         let began = self.now();
         self.broker().create_topic(name, partitions, config.clone()).unwrap();
-        let created = Event { began, acked: self.now() };
-        self.world.topics.push(Topic::new(name, created, partitions, config));
+        let created = CallSpan { began, acked: self.now() };
+        self.model.topics.push(TopicModel::new(name, created, partitions, config));
     }
 
     fn delete_topic(&mut self) {
@@ -371,21 +381,21 @@ impl Workload {
     }
 
     pub(crate) fn delete_topic_named(&mut self, name: &str) {
-        self.settle();
+        self.wait_for_acks();
         let began = self.now();
         self.broker().delete_topic(name).unwrap();
         let acked = self.now();
-        self.topic(name).deleted = Some(Event { began, acked });
+        self.topic(name).deleted = Some(CallSpan { began, acked });
     }
 
     fn alter_topic(&mut self) {
         let Some(name) = self.pick_topic() else { return };
-        self.settle();
+        self.wait_for_acks();
         let is_compacted = self.topic(&name).is_compacted();
         let config = self.config(is_compacted);
         let began = self.now();
         self.broker().alter_topic(&name, config.clone()).unwrap();
-        let event = Event { began, acked: self.now() };
+        let event = CallSpan { began, acked: self.now() };
         self.topic(&name).configs.push((event, config));
     }
 
@@ -397,30 +407,30 @@ impl Workload {
         }
         let began = self.now();
         self.broker().create_partitions(&name, count as i32).unwrap();
-        let event = Event { began, acked: self.now() };
+        let event = CallSpan { began, acked: self.now() };
         let topic = self.topic(&name);
         topic.counts.push((event, count as i32));
         topic.logs.resize_with(count, Default::default);
     }
 
     pub(crate) fn back_up(&mut self) {
-        let path = self.dir.with_file_name(format!("backup-{}", self.world.backups.len()));
-        let mut world = World { topics: self.world.live().cloned().collect(), ..World::default() };
+        let path = self.dir.with_file_name(format!("backup-{}", self.model.backups.len()));
+        let mut model = WorkloadModel { topics: self.model.live().cloned().collect(), ..WorkloadModel::default() };
         let (broker, _) = self.open.as_ref().unwrap();
-        for topic in &mut world.topics {
+        for topic in &mut model.topics {
             for number in 0..topic.logs.len() {
                 let end = broker.partition(&topic.partition(number)).unwrap().high_watermark().unwrap();
-                topic.logs[number].promise(0, end);
+                topic.logs[number].record_durable(0, end);
             }
         }
         let began = self.now();
         self.broker().checkpoint(&path).unwrap();
-        let made = Event { began, acked: self.now() };
-        self.world.backups.push(Backup { path, made, world });
+        let created = CallSpan { began, acked: self.now() };
+        self.model.backups.push(BackupModel { path, created, model });
     }
 
     /// Writes pending records, and then runs one operation while no file can be created.
-    fn starve(&mut self) {
+    fn run_without_inodes(&mut self) {
         const ENOSPC: i32 = 28;
         self.send(15, false);
         self.producer().flush().unwrap();
@@ -428,7 +438,7 @@ impl Workload {
         self.run_timers();
         self.disk.fail(Fault::of(OperationKind::Create).errno(ENOSPC).for_ever());
         match self.random.below(3) {
-            0 => self.settle(),
+            0 => self.wait_for_acks(),
             1 => self.flush(),
             _ => {
                 let Some(name) = self.pick_partition() else { return };
@@ -437,45 +447,45 @@ impl Workload {
                 let outcome = partition.delete_records(before);
                 let acked = if outcome.is_ok() { self.now() } else { usize::MAX };
                 let number = name.partition() as usize;
-                self.topic(name.topic()).logs[number].starts.push((Event { began, acked }, before));
+                self.topic(name.topic()).logs[number].starts.push((CallSpan { began, acked }, before));
             }
         }
         self.disk.heal();
     }
 
     /// Appends enough data to trigger a periodic checkpoint, and then runs the periodic maintenance.
-    fn send_much(&mut self) {
+    fn send_large_records(&mut self) {
         const NAME: &str = "large";
-        if self.world.live().all(|topic| topic.name != NAME) {
+        if self.model.live().all(|topic| topic.name != NAME) {
             let began = self.now();
             let config = TopicConfig::new().durability(Durability::Os);
             self.broker().create_topic(NAME, 1, config.clone()).unwrap();
-            let created = Event { began, acked: self.now() };
-            self.world.topics.push(Topic::new(NAME, created, 1, config));
+            let created = CallSpan { began, acked: self.now() };
+            self.model.topics.push(TopicModel::new(NAME, created, 1, config));
         }
         for _ in 0..5 {
             let (began, value): (_, Arc<str>) = (self.now(), "y".repeat(900_000).into());
-            let sent = Sent { began, key: None, value: Some(value) };
-            self.producer().send(sent.to(&TopicPartition::new(NAME, 0))).unwrap().wait().unwrap();
+            let sent = SentRecord { began, key: None, value: Some(value) };
+            self.producer().send(sent.to_producer_record(&TopicPartition::new(NAME, 0))).unwrap().wait().unwrap();
             self.topic(NAME).logs[0].sent.push(sent);
         }
         Background::of(self.broker()).tick();
     }
 
     pub(crate) fn close(&mut self) {
-        self.settle();
+        self.wait_for_acks();
         let (broker, producer) = self.open.take().unwrap();
         drop(producer);
         let closing = self.now();
-        for (_, until) in &mut self.world.in_use {
+        for (_, until) in &mut self.model.in_use {
             *until = closing.min(*until);
         }
         broker.close().unwrap();
         let now = self.now();
-        for log in self.world.live_mut().flat_map(|topic| &mut topic.logs) {
-            log.promise(now, log.sent.len() as i64);
+        for log in self.model.live_mut().flat_map(|topic| &mut topic.logs) {
+            log.record_durable(now, log.sent.len() as i64);
         }
-        self.world.closed.push((now, usize::MAX));
+        self.model.closed.push((now, usize::MAX));
     }
 
     /// Kills the process. Its unsynced writes stay in the page cache.
@@ -490,13 +500,13 @@ impl Workload {
 
     pub(crate) fn reopen(&mut self) {
         let now = self.now();
-        if let Some((_, reopened)) = self.world.closed.last_mut() {
+        if let Some((_, reopened)) = self.model.closed.last_mut() {
             *reopened = now.min(*reopened);
         }
         let broker = self.disk.open_broker(&self.dir, broker_config()).unwrap();
         assert!(broker.recovery().is_whole(), "{}", broker.recovery());
-        self.world.in_use.push((self.now(), usize::MAX));
-        for topic in self.world.live_mut() {
+        self.model.in_use.push((self.now(), usize::MAX));
+        for topic in self.model.live_mut() {
             for number in 0..topic.logs.len() {
                 let end = broker.partition(&topic.partition(number)).unwrap().log_end().unwrap();
                 topic.logs[number].sent.truncate(end as usize); // later records were never written
@@ -504,21 +514,21 @@ impl Workload {
         }
         let producer = producer(&broker);
         self.open = Some((broker, producer));
-        self.note_visible();
+        self.record_visible_as_durable();
     }
 }
 
 /// Returns whether `config` has this durability. `TopicConfig` has no public getter for it.
-fn is_of(config: &TopicConfig, durability: Durability) -> bool {
+fn has_durability(config: &TopicConfig, durability: Durability) -> bool {
     config.clone().durability(durability) == *config
 }
 
-pub(crate) fn is_cleaned(config: &TopicConfig, policy: CleanupPolicy) -> bool {
+pub(crate) fn has_cleanup_policy(config: &TopicConfig, policy: CleanupPolicy) -> bool {
     config.clone().cleanup_policy(policy) == *config
 }
 
-impl crate::model::Log {
-    pub(crate) fn promise(&mut self, now: usize, end: i64) {
+impl crate::model::LogModel {
+    pub(crate) fn record_durable(&mut self, now: usize, end: i64) {
         if self.durable.last().is_none_or(|(_, last)| *last < end) {
             self.durable.push((now, end));
         }

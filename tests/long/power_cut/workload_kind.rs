@@ -4,11 +4,11 @@ use crate::random::Random;
 
 /// One action of the simulated application or its environment.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Step {
+pub(crate) enum WorkloadStep {
     Send,
     SendMany,
     SendAsync,
-    Settle,
+    WaitForAcks,
     Flush,
     Timers,
     Retain,
@@ -22,10 +22,10 @@ pub(crate) enum Step {
     Reopen,
     Kill,
     /// Fails a writeback, lets another process consume the error, and then kills the broker.
-    KillUnheard,
+    KillAfterLostWritebackError,
     Tick,
     Compact,
-    Starve,
+    ExhaustInodes,
     Large,
     /// A share group member acquires records and accepts some of them.
     Share,
@@ -33,7 +33,7 @@ pub(crate) enum Step {
 
 /// The focus of a workload, which determines the weights of its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum WorkloadKind {
     /// A mix of most steps.
     Mixed,
     /// Frequent creation, alteration and deletion of topics.
@@ -41,53 +41,53 @@ pub(crate) enum Kind {
     /// Frequent process kills.
     Kills,
     /// Frequent process kills with topics that do not sync on append, so that recovery trusts the page cache.
-    Believed,
+    UnsyncedKills,
     /// Frequent clean restarts.
     Reopens,
     /// Frequent backups.
     Backups,
     /// Periods in which no file can be created.
-    Starved,
+    InodeExhaustion,
     /// Large appends to a segment that does not roll.
     Large,
     /// Mostly compacted topics.
     Compacted,
     /// A share group consumes the records.
-    Shared,
+    ShareGroup,
 }
 
-impl Kind {
-    pub(crate) const ALL: [Kind; 10] = [
-        Kind::Mixed,
-        Kind::Topics,
-        Kind::Kills,
-        Kind::Believed,
-        Kind::Reopens,
-        Kind::Backups,
-        Kind::Starved,
-        Kind::Large,
-        Kind::Compacted,
-        Kind::Shared,
+impl WorkloadKind {
+    pub(crate) const ALL: [WorkloadKind; 10] = [
+        WorkloadKind::Mixed,
+        WorkloadKind::Topics,
+        WorkloadKind::Kills,
+        WorkloadKind::UnsyncedKills,
+        WorkloadKind::Reopens,
+        WorkloadKind::Backups,
+        WorkloadKind::InodeExhaustion,
+        WorkloadKind::Large,
+        WorkloadKind::Compacted,
+        WorkloadKind::ShareGroup,
     ];
 
     /// Returns the percentage of topics that are compacted.
     pub(crate) fn compacted_percent(self) -> usize {
         match self {
-            Kind::Mixed => 30,
-            Kind::Compacted => 90,
+            WorkloadKind::Mixed => 30,
+            WorkloadKind::Compacted => 90,
             _ => 0,
         }
     }
 
     /// Returns the possible steps with their weights.
-    fn steps(self) -> &'static [(Step, usize)] {
-        use Step::*;
+    fn steps(self) -> &'static [(WorkloadStep, usize)] {
+        use WorkloadStep::*;
         match self {
-            Kind::Mixed => &[
+            WorkloadKind::Mixed => &[
                 (Send, 30),
                 (SendMany, 12),
                 (SendAsync, 13),
-                (Settle, 6),
+                (WaitForAcks, 6),
                 (Flush, 8),
                 (Timers, 4),
                 (Retain, 3),
@@ -103,7 +103,7 @@ impl Kind {
                 (Tick, 1),
                 (Compact, 4),
             ],
-            Kind::Topics => &[
+            WorkloadKind::Topics => &[
                 (Send, 20),
                 (CreateTopic, 25),
                 (DeleteTopic, 15),
@@ -113,8 +113,8 @@ impl Kind {
                 (Reopen, 5),
                 (Kill, 5),
             ],
-            Kind::Kills => &[(Send, 5), (SendAsync, 50), (Timers, 15), (Commit, 3), (Flush, 5), (Kill, 15)],
-            Kind::Believed => &[
+            WorkloadKind::Kills => &[(Send, 5), (SendAsync, 50), (Timers, 15), (Commit, 3), (Flush, 5), (Kill, 15)],
+            WorkloadKind::UnsyncedKills => &[
                 (Send, 20),
                 (SendMany, 10),
                 (SendAsync, 20),
@@ -125,10 +125,12 @@ impl Kind {
                 (BackUp, 1),
                 (Reopen, 2),
                 (Kill, 8),
-                (KillUnheard, 8),
+                (KillAfterLostWritebackError, 8),
             ],
-            Kind::Reopens => &[(Send, 20), (SendMany, 15), (SendAsync, 10), (Commit, 20), (Reopen, 15), (Kill, 2)],
-            Kind::Backups => &[
+            WorkloadKind::Reopens => {
+                &[(Send, 20), (SendMany, 15), (SendAsync, 10), (Commit, 20), (Reopen, 15), (Kill, 2)]
+            }
+            WorkloadKind::Backups => &[
                 (Send, 20),
                 (SendMany, 10),
                 (SendAsync, 20),
@@ -138,9 +140,9 @@ impl Kind {
                 (Reopen, 5),
                 (Kill, 5),
             ],
-            Kind::Starved => &[(Send, 20), (SendMany, 15), (Starve, 20), (Commit, 5), (Kill, 5)],
-            Kind::Large => &[(Large, 10), (Send, 20), (Commit, 5), (Tick, 10)],
-            Kind::Compacted => &[
+            WorkloadKind::InodeExhaustion => &[(Send, 20), (SendMany, 15), (ExhaustInodes, 20), (Commit, 5), (Kill, 5)],
+            WorkloadKind::Large => &[(Large, 10), (Send, 20), (Commit, 5), (Tick, 10)],
+            WorkloadKind::Compacted => &[
                 (Send, 10),
                 (SendMany, 30),
                 (SendAsync, 10),
@@ -154,12 +156,12 @@ impl Kind {
                 (Reopen, 3),
                 (Kill, 3),
             ],
-            Kind::Shared => &[
+            WorkloadKind::ShareGroup => &[
                 (Share, 40),
                 (Send, 10),
                 (SendMany, 10),
                 (SendAsync, 15),
-                (Settle, 4),
+                (WaitForAcks, 4),
                 (Flush, 4),
                 (Timers, 4),
                 (DeleteRecords, 3),
@@ -174,15 +176,15 @@ impl Kind {
     }
 
     /// Picks a random step according to the weights.
-    pub(crate) fn pick(self, random: &mut Random) -> Step {
+    pub(crate) fn pick(self, random: &mut Random) -> WorkloadStep {
         let weights: usize = self.steps().iter().map(|(_, weight)| weight).sum();
-        let mut at = random.below(weights);
+        let mut remaining = random.below(weights);
         for (step, weight) in self.steps() {
-            if at < *weight {
+            if remaining < *weight {
                 return *step;
             }
-            at -= weight;
+            remaining -= weight;
         }
-        Step::Send
+        WorkloadStep::Send
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn settings_number(config: &TopicConfig) -> u64 {
 }
 
 /// Runs the child's threads until the process is killed.
-pub(crate) fn work(directory: &Path, run: u64) -> ! {
+pub(crate) fn run_until_killed(directory: &Path, run: u64) -> ! {
     let panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         panic(info);
@@ -64,24 +64,24 @@ pub(crate) fn work(directory: &Path, run: u64) -> ! {
     }));
     let broker = &Broker::open(directory).unwrap();
     let producer = &broker.producer(ProducerConfig::new().batch_size(2000)).unwrap();
-    say("started;");
+    report("started;");
     std::thread::scope(|scope| {
         let (to_collector, collected) = mpsc::sync_channel(UNCOLLECTED_MAX);
-        scope.spawn(move || send_in_rounds(Sender::new(producer, run, 0)));
-        scope.spawn(move || send_in_a_window(Sender::new(producer, run, 1)));
-        scope.spawn(move || send_and_hand_over(Sender::new(producer, run, 2), &to_collector));
+        scope.spawn(move || send_in_rounds(LaneSender::new(producer, run, 0)));
+        scope.spawn(move || send_in_a_window(LaneSender::new(producer, run, 1)));
+        scope.spawn(move || send_to_collector(LaneSender::new(producer, run, 2), &to_collector));
         scope.spawn(move || collect(&collected));
         scope.spawn(move || consume(broker));
-        administrate(broker, Sender::new(producer, run, 3));
+        administrate(broker, LaneSender::new(producer, run, 3));
     });
     unreachable!("the parent kills this process")
 }
 
 /// Writes two records to the first lane, and writes and deletes one in the second.
-pub(crate) fn work_a_little(directory: &Path) {
+pub(crate) fn write_sample_records(directory: &Path) {
     let broker = Broker::open(directory).unwrap();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
-    let mut sender = Sender::new(&producer, 1, 0);
+    let mut sender = LaneSender::new(&producer, 1, 0);
     for lane in [0, 0, 1] {
         sender.send(lane).unwrap().1.wait().unwrap();
     }
@@ -90,7 +90,7 @@ pub(crate) fn work_a_little(directory: &Path) {
 }
 
 /// The state of one thread that sends through the shared producer.
-struct Sender<'a> {
+struct LaneSender<'a> {
     producer: &'a Producer,
     run: u64,
     number: u64,
@@ -99,9 +99,9 @@ struct Sender<'a> {
     random: Random,
 }
 
-impl<'a> Sender<'a> {
+impl<'a> LaneSender<'a> {
     fn new(producer: &'a Producer, run: u64, number: u64) -> Self {
-        Sender { producer, run, number, sequences: [0; LANES.len()], random: Random::new(run * 16 + number) }
+        LaneSender { producer, run, number, sequences: [0; LANES.len()], random: Random::new(run * 16 + number) }
     }
 
     /// Sends the next record of a lane.
@@ -113,51 +113,51 @@ impl<'a> Sender<'a> {
         Ok((id, ack))
     }
 
-    fn send_anywhere(&mut self) -> (u64, Ack) {
+    fn send_to_random_lane(&mut self) -> (u64, Ack) {
         let lane = self.random.below(SHARED_LANES as u64) as usize;
         self.send(lane).unwrap()
     }
 }
 
 /// Repeatedly sends a group of records and waits for all of them.
-fn send_in_rounds(mut sender: Sender<'_>) {
+fn send_in_rounds(mut sender: LaneSender<'_>) {
     loop {
         let count = 1 + sender.random.below(30);
-        let acks: Vec<_> = (0..count).map(|_| sender.send_anywhere()).collect();
+        let acks: Vec<_> = (0..count).map(|_| sender.send_to_random_lane()).collect();
         for (id, ack) in acks {
-            acknowledged(id, &ack.wait().unwrap());
+            report_ack(id, &ack.wait().unwrap());
         }
     }
 }
 
 /// Sends continuously, and waits for the oldest record whenever more than 60 are in flight.
-fn send_in_a_window(mut sender: Sender<'_>) {
-    let mut under_way = VecDeque::new();
+fn send_in_a_window(mut sender: LaneSender<'_>) {
+    let mut in_flight = VecDeque::new();
     loop {
-        under_way.push_back(sender.send_anywhere());
-        if under_way.len() > 60 {
-            let (id, ack) = under_way.pop_front().unwrap();
-            acknowledged(id, &ack.wait().unwrap());
+        in_flight.push_back(sender.send_to_random_lane());
+        if in_flight.len() > 60 {
+            let (id, ack) = in_flight.pop_front().unwrap();
+            report_ack(id, &ack.wait().unwrap());
         }
     }
 }
 
 /// Sends continuously and passes the acknowledgements to the collector. It blocks only if the collector lags.
-fn send_and_hand_over(mut sender: Sender<'_>, to_collector: &SyncSender<(u64, Ack)>) {
+fn send_to_collector(mut sender: LaneSender<'_>, to_collector: &SyncSender<(u64, Ack)>) {
     loop {
-        to_collector.send(sender.send_anywhere()).unwrap();
+        to_collector.send(sender.send_to_random_lane()).unwrap();
     }
 }
 
 /// Awaits acknowledgements as futures, so that other threads perform the syncs.
 fn collect(acks: &Receiver<(u64, Ack)>) {
     for (id, ack) in acks {
-        acknowledged(id, &block_on(ack).unwrap());
+        report_ack(id, &block_on(ack).unwrap());
     }
 }
 
-fn acknowledged(id: u64, sent: &RecordMetadata) {
-    say(&format!("sent {} {} {} {id};", sent.partition.topic(), sent.partition.partition(), sent.offset));
+fn report_ack(id: u64, sent: &RecordMetadata) {
+    report(&format!("sent {} {} {} {id};", sent.partition.topic(), sent.partition.partition(), sent.offset));
 }
 
 /// Consumes and commits in a loop, and reports each commit.
@@ -172,14 +172,14 @@ fn consume(broker: &Broker) {
             consumer.commit_sync().unwrap();
         }
         for (partition, offset) in ends {
-            say(&format!("committed {} {} {offset};", partition.topic(), partition.partition()));
+            report(&format!("committed {} {} {offset};", partition.topic(), partition.partition()));
         }
     }
 }
 
 /// Deletes records, alters settings, and creates or deletes a topic, in a loop. It also sends between these steps, so
 /// that sends are not starved.
-fn administrate(broker: &Broker, mut sender: Sender<'_>) {
+fn administrate(broker: &Broker, mut sender: LaneSender<'_>) {
     let mut random = Random::new(sender.run);
     loop {
         match random.below(8) {
@@ -188,54 +188,54 @@ fn administrate(broker: &Broker, mut sender: Sender<'_>) {
             2..5 => _ = broker.enforce_retention().unwrap(),
             number => delete_records(broker, number as i32 - 5, &mut random),
         }
-        let (id, ack) = sender.send_anywhere();
-        acknowledged(id, &ack.wait().unwrap());
+        let (id, ack) = sender.send_to_random_lane();
+        report_ack(id, &ack.wait().unwrap());
     }
 }
 
 fn alter(broker: &Broker) {
     let config = broker.topic("retained").unwrap().config().clone();
     let number = settings_number(&config) + 1;
-    say(&format!("altering {number};"));
+    report(&format!("altering {number};"));
     broker.alter_topic("retained", retained_config(config, number)).unwrap();
-    say(&format!("altered {number};"));
+    report(&format!("altered {number};"));
 }
 
 fn delete_records(broker: &Broker, number: i32, random: &mut Random) {
     let partition = broker.partition(&TopicPartition::new("kept", number)).unwrap();
     let (start, end) = (partition.log_start().unwrap(), partition.high_watermark().unwrap());
     let before = end - random.below((end - start).min(500) as u64 + 1) as i64;
-    say(&format!("asked kept {number} {before};"));
+    report(&format!("asked kept {number} {before};"));
     let start = partition.delete_records(before).unwrap();
-    say(&format!("deleted kept {number} {start};"));
+    report(&format!("deleted kept {number} {start};"));
 }
 
 /// Creates the topic `deletable` with records and a committed offset, or deletes it while records for it are in flight.
-fn create_or_delete(broker: &Broker, sender: &mut Sender<'_>) {
+fn create_or_delete(broker: &Broker, sender: &mut LaneSender<'_>) {
     if broker.topic("deletable").is_ok() {
         for lane in SHARED_LANES..LANES.len() {
             sender.send(lane).unwrap().1.detach();
         }
-        say("deleting;");
+        report("deleting;");
         broker.delete_topic("deletable").unwrap();
-        say("deleted;");
+        report("deleted;");
         return;
     }
-    say("creating;");
+    report("creating;");
     let config = TopicConfig::new().internal_segment_bytes(1000).durability(Durability::Os);
     broker.create_topic("deletable", 2, config).unwrap();
-    say("created;");
+    report("created;");
     for lane in (0..6).map(|at| SHARED_LANES + at % 2) {
         let (id, ack) = sender.send(lane).unwrap();
-        acknowledged(id, &ack.wait().unwrap());
+        report_ack(id, &ack.wait().unwrap());
     }
     let offset = (TopicPartition::new("deletable", 1), 2.into());
     consumer(broker, group_of("deletable")).commit_sync_offsets(&[offset]).unwrap();
-    say("committed deletable 1 2;");
+    report("committed deletable 1 2;");
 }
 
 /// Prints a line for the parent, and flushes it before returning.
-fn say(line: &str) {
+fn report(line: &str) {
     let mut out = std::io::stdout().lock();
     if writeln!(out, "{line}").and_then(|()| out.flush()).is_err() {
         std::process::exit(1); // the parent has exited

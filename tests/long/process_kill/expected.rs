@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use thalweg::{Offset, TopicPartition};
 
-use crate::recovered::Found;
+use crate::recovered::RecoveredState;
 
 /// The guarantees that apply after a kill. A request without an acknowledgement may or may not have taken effect.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Promised {
-    pub(crate) logs: BTreeMap<TopicPartition, LogPromise>,
+pub(crate) struct ExpectedState {
+    pub(crate) logs: BTreeMap<TopicPartition, ExpectedLog>,
     /// Whether the topic `deletable` must exist.
     pub(crate) deletable: Presence,
     /// The settings versions of the topic `retained`: the last acknowledged one, and the last requested one.
@@ -24,15 +24,15 @@ pub(crate) struct Promised {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Presence {
     #[default]
-    Gone,
-    There,
+    Absent,
+    Present,
     /// Its creation or deletion was requested, but not acknowledged.
     Unknown,
 }
 
 /// The guarantees for one partition.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LogPromise {
+pub(crate) struct ExpectedLog {
     /// The ids of the records that were acknowledged or were found after an earlier kill, by offset.
     pub(crate) records: BTreeMap<Offset, u64>,
     pub(crate) committed: Option<Offset>,
@@ -40,16 +40,16 @@ pub(crate) struct LogPromise {
     pub(crate) deleted: (Offset, Offset),
 }
 
-impl Promised {
+impl ExpectedState {
     /// Applies a line of the child's output. A line without the final `;` was cut off by the kill, and is ignored.
-    pub(crate) fn take(&mut self, line: &str) {
+    pub(crate) fn apply_line(&mut self, line: &str) {
         let Some(line) = line.strip_suffix(';') else { return };
         let words: Vec<_> = line.split(' ').collect();
         match words[..] {
             ["sent", topic, partition, offset, id] => {
                 let log = self.log(topic, partition);
-                let former = log.records.insert(offset.parse().unwrap(), id.parse().unwrap());
-                assert_eq!(former, None, "an offset was assigned twice: {line}");
+                let previous = log.records.insert(offset.parse().unwrap(), id.parse().unwrap());
+                assert_eq!(previous, None, "an offset was assigned twice: {line}");
                 self.acknowledged += 1;
             }
             ["committed", topic, partition, offset] => {
@@ -57,8 +57,8 @@ impl Promised {
                 self.commits += 1;
             }
             ["asked", topic, partition, offset] => {
-                let asked = &mut self.log(topic, partition).deleted.1;
-                *asked = offset.parse::<Offset>().unwrap().max(*asked);
+                let requested = &mut self.log(topic, partition).deleted.1;
+                *requested = offset.parse::<Offset>().unwrap().max(*requested);
             }
             ["deleted", topic, partition, offset] => {
                 self.log(topic, partition).deleted.0 = offset.parse().unwrap();
@@ -70,20 +70,20 @@ impl Promised {
                 self.topic_changes += 1;
             }
             ["creating"] => {
-                assert_ne!(self.deletable, Presence::There, "a child did not find the topic that was created");
+                assert_ne!(self.deletable, Presence::Present, "a child did not find the topic that was created");
                 self.forget_deletable(); // an earlier child's deletion must have completed
                 self.deletable = Presence::Unknown;
             }
             ["deleting"] => {
-                assert_ne!(self.deletable, Presence::Gone, "a child found the topic that was deleted");
+                assert_ne!(self.deletable, Presence::Absent, "a child found the topic that was deleted");
                 self.deletable = Presence::Unknown;
             }
             ["created"] => {
-                self.deletable = Presence::There;
+                self.deletable = Presence::Present;
                 self.topic_changes += 1;
             }
             ["deleted"] => {
-                self.deletable = Presence::Gone;
+                self.deletable = Presence::Absent;
                 self.forget_deletable();
                 self.topic_changes += 1;
             }
@@ -95,23 +95,23 @@ impl Promised {
         self.logs.retain(|partition, _| partition.topic() != "deletable");
     }
 
-    fn log(&mut self, topic: &str, partition: &str) -> &mut LogPromise {
+    fn log(&mut self, topic: &str, partition: &str) -> &mut ExpectedLog {
         self.logs.entry(TopicPartition::new(topic, partition.parse().unwrap())).or_default()
     }
 
-    pub(crate) fn is_change_under_way(&self) -> bool {
+    pub(crate) fn has_pending_topic_change(&self) -> bool {
         self.deletable == Presence::Unknown || self.settings.0 < self.settings.1
     }
 
     /// Adopts the recovered state as the new expectation, because no later kill may lose it.
-    pub(crate) fn goes_on_from(&mut self, found: &Found) {
-        self.deletable = if found.has_deletable() { Presence::There } else { Presence::Gone };
-        self.settings = (found.settings, found.settings);
+    pub(crate) fn reset_to(&mut self, recovered: &RecoveredState) {
+        self.deletable = if recovered.has_deletable() { Presence::Present } else { Presence::Absent };
+        self.settings = (recovered.settings, recovered.settings);
         self.logs.clear();
-        for (name, log) in &found.logs {
+        for (name, log) in &recovered.logs {
             let records = (log.start..).zip(log.ids.iter().copied()).collect();
-            let promise = LogPromise { records, committed: log.committed, deleted: (log.start, log.start) };
-            self.logs.insert(name.clone(), promise);
+            let expected_log = ExpectedLog { records, committed: log.committed, deleted: (log.start, log.start) };
+            self.logs.insert(name.clone(), expected_log);
         }
     }
 }

@@ -20,8 +20,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use expected::Promised;
-use recovered::Found;
+use expected::ExpectedState;
+use recovered::RecoveredState;
 use thalweg::{Broker, Durability, TopicConfig};
 use values::Random;
 
@@ -40,7 +40,7 @@ const WORKERS: u64 = 3;
 
 /// The maximum delay before a kill in microseconds, on disk and in memory. A longer delay would add records to compare,
 /// but no new situations.
-const LATEST_US: [u64; 2] = [20_000, 8000];
+const KILL_DELAY_MAX_US: [u64; 2] = [20_000, 8000];
 
 const CHILD: &str = "THALWEG_TEST_CHILD_DIRECTORY";
 const RUN: &str = "THALWEG_TEST_CHILD_RUN";
@@ -50,12 +50,13 @@ const SEED: &str = "THALWEG_TEST_SEED";
 #[test]
 fn acknowledged_writes_survive_process_kills() {
     if let Some(directory) = std::env::var_os(CHILD) {
-        child::work(Path::new(&directory), std::env::var(RUN).unwrap().parse().unwrap());
+        child::run_until_killed(Path::new(&directory), std::env::var(RUN).unwrap().parse().unwrap());
     }
     let seed = std::env::var(SEED).map_or_else(|_| u64::from(std::process::id()), |seed| seed.parse().unwrap());
     println!("{SEED}={seed} reproduces the kill times, apart from scheduling differences");
-    let work = |worker| move || (worker..DIRECTORIES).step_by(WORKERS as usize).map(|at| one_directory(seed, at)).sum();
-    let counts: Counts = std::thread::scope(|scope| {
+    let work =
+        |worker| move || (worker..DIRECTORIES).step_by(WORKERS as usize).map(|at| test_directory(seed, at)).sum();
+    let counts: KillCoverage = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..WORKERS).map(|worker| scope.spawn(work(worker))).collect();
         workers.into_iter().map(|worker| worker.join().unwrap()).sum()
     });
@@ -70,7 +71,7 @@ fn acknowledged_writes_survive_process_kills() {
 
 /// Statistics of the situations that the kills have covered.
 #[derive(Debug, Default)]
-struct Counts {
+struct KillCoverage {
     kills: u64,
     /// Kills after the child had received at least one acknowledgement.
     kills_with_work: u64,
@@ -86,12 +87,12 @@ struct Counts {
     /// Kills during a topic change.
     unfinished_changes: usize,
     /// Logs that recovery truncated. This includes preallocated tails that remained after `preallocate` was disabled.
-    torn_ends_cut: usize,
+    truncated_tails: usize,
 }
 
-impl std::iter::Sum for Counts {
+impl std::iter::Sum for KillCoverage {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Counts::default(), |sum, more| Counts {
+        all.fold(KillCoverage::default(), |sum, more| KillCoverage {
             kills: sum.kills + more.kills,
             kills_with_work: sum.kills_with_work + more.kills_with_work,
             kills_while_opening: sum.kills_while_opening + more.kills_while_opening,
@@ -101,7 +102,7 @@ impl std::iter::Sum for Counts {
             retained: sum.retained + more.retained,
             topic_changes: sum.topic_changes + more.topic_changes,
             unfinished_changes: sum.unfinished_changes + more.unfinished_changes,
-            torn_ends_cut: sum.torn_ends_cut + more.torn_ends_cut,
+            truncated_tails: sum.truncated_tails + more.truncated_tails,
         })
     }
 }
@@ -111,47 +112,48 @@ fn on_disk() -> tempfile::TempDir {
     tempfile::tempdir_in("/var/tmp").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
-fn one_directory(seed: u64, number: u64) -> Counts {
+fn test_directory(seed: u64, number: u64) -> KillCoverage {
     let mut random = Random::new(seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let in_memory = || tempfile::tempdir_in("/dev/shm").ok().filter(|_| DIRECTORIES_ON_DISK <= number);
-    let (dir, latest_us) = in_memory().map_or_else(|| (on_disk(), LATEST_US[0]), |dir| (dir, LATEST_US[1]));
+    let (dir, latest_us) =
+        in_memory().map_or_else(|| (on_disk(), KILL_DELAY_MAX_US[0]), |dir| (dir, KILL_DELAY_MAX_US[1]));
     let durability = [Durability::Fsync, Durability::Os, Durability::Interval][number as usize % 3];
-    create(dir.path(), durability, number / 3 % 2 == 1);
-    let (mut counts, mut promised, mut latest) = (Counts::default(), Promised::default(), latest_us);
+    create_topics(dir.path(), durability, number / 3 % 2 == 1);
+    let (mut counts, mut expected, mut latest) = (KillCoverage::default(), ExpectedState::default(), latest_us);
     for kill in 0..KILLS_PER_DIRECTORY {
-        let before = promised.acknowledged;
+        let before = expected.acknowledged;
         let run = seed ^ (number * 1000 + kill * 2);
         let after = random.below(latest) * if kill % 5 == 4 { 4 } else { 1 }; // occasionally leave time for the slow operations
-        run_and_kill(dir.path(), run, Moment::AtWork(Duration::from_micros(after)), &mut promised);
-        let had_work = promised.acknowledged > before;
+        run_and_kill(dir.path(), run, KillTime::AfterOpen(Duration::from_micros(after)), &mut expected);
+        let had_work = expected.acknowledged > before;
         // Increase the delay on a slow machine.
         latest = if had_work { latest_us.max(latest * 3 / 4) } else { (latest * 2).min(100 * latest_us) };
         counts.kills += 1;
         counts.kills_with_work += u64::from(had_work);
         if kill % 6 == 5 {
             // Also kill the next child during its recovery. The directory is only checked after both kills.
-            let moment = Moment::FromTheStart(Duration::from_micros(random.below(30_000)));
-            counts.kills_while_opening += u64::from(!run_and_kill(dir.path(), run + 1, moment, &mut promised));
+            let kill_time = KillTime::AfterSpawn(Duration::from_micros(random.below(30_000)));
+            counts.kills_while_opening += u64::from(!run_and_kill(dir.path(), run + 1, kill_time, &mut expected));
             counts.kills += 1;
         }
-        counts.unfinished_changes += usize::from(promised.is_change_under_way());
-        let found = Found::in_directory(dir.path());
-        let wrong = found.compare(&promised);
-        assert!(wrong.is_empty(), "after kill {kill} in directory {number}, {durability}: {wrong:#?}");
-        counts.torn_ends_cut += found.torn_ends_cut;
-        counts.retained += usize::from(found.is_retained());
-        promised.goes_on_from(&found);
+        counts.unfinished_changes += usize::from(expected.has_pending_topic_change());
+        let recovered = RecoveredState::read_from(dir.path());
+        let violations = recovered.compare(&expected);
+        assert!(violations.is_empty(), "after kill {kill} in directory {number}, {durability}: {violations:#?}");
+        counts.truncated_tails += recovered.truncated_tails;
+        counts.retained += usize::from(recovered.has_applied_retention());
+        expected.reset_to(&recovered);
     }
-    counts.acknowledged = promised.acknowledged;
-    counts.commits = promised.commits;
-    counts.deletions_of_records = promised.deletions_of_records;
-    counts.topic_changes = promised.topic_changes;
+    counts.acknowledged = expected.acknowledged;
+    counts.commits = expected.commits;
+    counts.deletions_of_records = expected.deletions_of_records;
+    counts.topic_changes = expected.topic_changes;
     counts
 }
 
 /// Creates the initial topics: `kept`, whose records are deleted on request, and `retained`, which has size-based
 /// retention.
-fn create(directory: &Path, durability: Durability, preallocate: bool) {
+fn create_topics(directory: &Path, durability: Durability, preallocate: bool) {
     let broker = Broker::open(directory).unwrap();
     let config = TopicConfig::new().durability(durability).internal_segment_bytes(20_000).preallocate(preallocate);
     broker.create_topic("kept", 3, config.clone()).unwrap();
@@ -160,15 +162,15 @@ fn create(directory: &Path, durability: Durability, preallocate: bool) {
 }
 
 /// When to kill a child.
-enum Moment {
+enum KillTime {
     /// This long after it has opened the directory.
-    AtWork(Duration),
+    AfterOpen(Duration),
     /// This long after its process was spawned.
-    FromTheStart(Duration),
+    AfterSpawn(Duration),
 }
 
 /// Starts a child, kills it, and adds its reports to `expected`. Returns whether it had finished opening the directory.
-fn run_and_kill(directory: &Path, run: u64, moment: Moment, promised: &mut Promised) -> bool {
+fn run_and_kill(directory: &Path, run: u64, kill_time: KillTime, expected: &mut ExpectedState) -> bool {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "acknowledged_writes_survive_process_kills", "--nocapture"])
         .env(CHILD, directory)
@@ -178,23 +180,23 @@ fn run_and_kill(directory: &Path, run: u64, moment: Moment, promised: &mut Promi
         .spawn()
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let (tell_started, started) = mpsc::channel();
+    let (started_sender, started) = mpsc::channel();
     let reader = std::thread::spawn(move || {
         let mut lines = lines.map_while(Result::ok);
         let has_started = lines.by_ref().any(|line| line.contains("started;"));
-        tell_started.send(has_started).unwrap();
+        started_sender.send(has_started).unwrap();
         (has_started, lines.collect::<Vec<_>>())
     });
     // These parks are plain sleeps, which determine the moment of the kill.
-    match moment {
-        Moment::AtWork(after) if started.recv().unwrap() => std::thread::park_timeout(after),
-        Moment::AtWork(_) => {}
-        Moment::FromTheStart(after) => std::thread::park_timeout(after),
+    match kill_time {
+        KillTime::AfterOpen(after) if started.recv().unwrap() => std::thread::park_timeout(after),
+        KillTime::AfterOpen(_) => {}
+        KillTime::AfterSpawn(after) => std::thread::park_timeout(after),
     }
     kill(child);
     let (has_started, lines) = reader.join().unwrap();
     for line in &lines {
-        promised.take(line);
+        expected.apply_line(line);
     }
     has_started
 }
@@ -203,8 +205,8 @@ fn run_and_kill(directory: &Path, run: u64, moment: Moment, promised: &mut Promi
 fn kill(mut child: Child) {
     child.kill().unwrap();
     let output = child.wait_with_output().unwrap();
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(was_killed(output.status), "the child exited before it was killed: {complaint}");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(was_killed(output.status), "the child exited before it was killed: {message}");
 }
 
 #[cfg(unix)]
@@ -232,11 +234,11 @@ fn has_aborted(status: ExitStatus) -> bool {
 #[test]
 fn violated_guarantee_is_detected() {
     let dir = tempfile::tempdir().unwrap();
-    create(dir.path(), Durability::Os, false);
-    child::work_a_little(dir.path());
-    let found = Found::in_directory(dir.path());
+    create_topics(dir.path(), Durability::Os, false);
+    child::write_sample_records(dir.path());
+    let recovered = RecoveredState::read_from(dir.path());
     let (first, second) = (values::id(1, 0, 0, 0), values::id(1, 0, 0, 1)); // the records in kept-0
-    for (promise, complaint) in [
+    for (report_line, message) in [
         (format!("sent kept 0 0 {first};"), None),
         (format!("sent kept 0 1 {second};"), None),
         (format!("sent kept 0 1 {first};"), Some("another record")),
@@ -251,13 +253,13 @@ fn violated_guarantee_is_detected() {
         ("created;".to_owned(), Some("the topic was created")),
         ("creating;".to_owned(), None),
     ] {
-        let mut promised = Promised::default();
-        promised.take("asked kept 1 1;");
-        promised.take(&promise);
-        let wrong = found.compare(&promised);
-        assert_eq!(wrong.len(), usize::from(complaint.is_some()), "{promise} {wrong:?}");
-        assert!(complaint.is_none_or(|complaint| wrong[0].contains(complaint)), "{promise} {wrong:?}");
+        let mut expected = ExpectedState::default();
+        expected.apply_line("asked kept 1 1;");
+        expected.apply_line(&report_line);
+        let violations = recovered.compare(&expected);
+        assert_eq!(violations.len(), usize::from(message.is_some()), "{report_line} {violations:?}");
+        assert!(message.is_none_or(|message| violations[0].contains(message)), "{report_line} {violations:?}");
     }
-    let wrong = found.compare(&Promised::default());
-    assert!(wrong.len() == 1 && wrong[0].contains("deletion was only requested"), "{wrong:?}");
+    let violations = recovered.compare(&ExpectedState::default());
+    assert!(violations.len() == 1 && violations[0].contains("deletion was only requested"), "{violations:?}");
 }

@@ -31,7 +31,7 @@ fn partition() -> TopicPartition {
 }
 
 /// Prints a line for the parent, and flushes it before returning.
-fn say(line: &str) {
+fn report(line: &str) {
     let mut out = std::io::stdout().lock();
     if writeln!(out, "{line};").and_then(|()| out.flush()).is_err() {
         std::process::exit(1); // the parent has exited
@@ -45,32 +45,32 @@ fn start(test: &str, directory: &Path) -> Child {
 }
 
 /// Sends records while four threads take them and accept or postpone them, until the process is killed.
-fn work(directory: &Path) -> ! {
+fn run_until_killed(directory: &Path) -> ! {
     let broker = &Broker::open(directory).unwrap();
     let producer = &broker.producer(ProducerConfig::new()).unwrap();
     let pool = &pool(broker, i16::MAX.into());
-    say("started");
+    report("started");
     thread::scope(|scope| {
         for worker in 0..4 {
             scope.spawn(move || {
                 loop {
                     let job = pool.take(Duration::MAX).unwrap().unwrap();
                     let offset = job.offset();
-                    say(&format!("taken {offset}"));
+                    report(&format!("taken {offset}"));
                     match (offset + worker) % 7 {
                         0 => drop(job.postpone(Duration::ZERO)),
                         1 => job.accept().wait().unwrap(),
                         _ => drop(job.accept()),
                     }
                     if (offset + worker) % 7 != 0 {
-                        say(&format!("done {offset}"));
+                        report(&format!("done {offset}"));
                     }
                 }
             });
         }
         loop {
             let sent = producer.send(ProducerRecord::new("t", "job")).unwrap().wait().unwrap();
-            say(&format!("sent {}", sent.offset));
+            report(&format!("sent {}", sent.offset));
             thread::park_timeout(Duration::from_millis(1)); // leaves most of the time to the workers
         }
     })
@@ -83,7 +83,7 @@ fn work(directory: &Path) -> ! {
 fn kill_redelivers_only_unaccepted_records() {
     const NAME: &str = "shares::kill_redelivers_only_unaccepted_records";
     if let Some(directory) = std::env::var_os(CHILD) {
-        work(Path::new(&directory));
+        run_until_killed(Path::new(&directory));
     }
     let dir = tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap());
     let broker = Broker::open(dir.path()).unwrap();
@@ -95,10 +95,10 @@ fn kill_redelivers_only_unaccepted_records() {
     for kill in 0..KILLS {
         let mut child = start(NAME, dir.path());
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let (tell_started, started) = mpsc::channel();
+        let (started_sender, started) = mpsc::channel();
         let reader = thread::spawn(move || {
             let mut lines = lines.map_while(Result::ok);
-            tell_started.send(lines.by_ref().any(|line| line.contains("started;"))).unwrap();
+            started_sender.send(lines.by_ref().any(|line| line.contains("started;"))).unwrap();
             lines.collect::<Vec<_>>()
         });
         assert!(started.recv().unwrap(), "the child failed to start");

@@ -1,15 +1,15 @@
 //! Negative controls: faults that the checker must detect.
 
-use crate::checker::{Mark, Said, Sent, check, check_callbacks};
+use crate::checker::{RecordId, Reported, SentRecord, check, check_callbacks};
 
 /// Returns a correct history in which two threads each send six records to two partitions.
-fn fine() -> (Vec<Sent>, Vec<Vec<Mark>>) {
+fn correct_history() -> (Vec<SentRecord>, Vec<Vec<RecordId>>) {
     let (mut sent, mut logs) = (Vec::new(), vec![Vec::new(), Vec::new()]);
     for number in 0..3 {
         for (thread, partition) in [(0, 0), (1, 1), (1, 0), (0, 1)] {
-            let mark = Mark { thread, partition, number };
+            let mark = RecordId { thread, partition, number };
             let log = &mut logs[partition as usize];
-            sent.push(Sent { mark, said: Said::At(log.len() as i64) });
+            sent.push(SentRecord { id: mark, reported: Reported::At(log.len() as i64) });
             log.push(mark);
         }
     }
@@ -17,42 +17,42 @@ fn fine() -> (Vec<Sent>, Vec<Vec<Mark>>) {
 }
 
 /// Applies `change` to the correct history, and returns the checker's error.
-fn wrong(change: impl FnOnce(&mut Vec<Sent>, &mut Vec<Vec<Mark>>)) -> String {
-    let (mut sent, mut logs) = fine();
+fn error_after(change: impl FnOnce(&mut Vec<SentRecord>, &mut Vec<Vec<RecordId>>)) -> String {
+    let (mut sent, mut logs) = correct_history();
     change(&mut sent, &mut logs);
     check(&sent, &logs, false).unwrap_err()
 }
 
 #[test]
 fn checker_accepts_correct_history() {
-    let (sent, logs) = fine();
+    let (sent, logs) = correct_history();
     check(&sent, &logs, false).unwrap();
 }
 
 #[test]
 fn control_reordering_is_detected_even_without_acknowledgements() {
-    let swapped = wrong(|_, logs| logs[0].swap(0, 2));
+    let swapped = error_after(|_, logs| logs[0].swap(0, 2));
     assert!(swapped.contains("comes after"), "{swapped}");
-    let swapped = wrong(|sent, logs| {
-        sent.iter_mut().for_each(|sent| sent.said = Said::Nothing);
+    let swapped = error_after(|sent, logs| {
+        sent.iter_mut().for_each(|sent| sent.reported = Reported::NoOffset);
         logs[0].swap(2, 4);
     });
     assert!(swapped.contains("comes after"), "{swapped}");
-    let swapped = wrong(|_, logs| logs[0].swap(0, 1)); // records of different threads
+    let swapped = error_after(|_, logs| logs[0].swap(0, 1)); // records of different threads
     assert!(swapped.contains("was acknowledged at"), "{swapped}");
 }
 
 #[test]
 fn control_lost_record_is_detected_in_the_middle_and_at_the_end() {
-    for at in [1, 5] {
-        let lost = wrong(|_, logs| _ = logs[1].remove(at));
+    for index in [1, 5] {
+        let lost = error_after(|_, logs| _ = logs[1].remove(index));
         assert!(lost.contains("was acknowledged at"), "{lost}");
     }
 }
 
 #[test]
 fn checker_allows_truncated_log_but_not_gaps() {
-    let (sent, mut logs) = fine();
+    let (sent, mut logs) = correct_history();
     logs[1].truncate(4);
     check(&sent, &logs, true).unwrap();
     logs[1].remove(2);
@@ -62,10 +62,10 @@ fn checker_allows_truncated_log_but_not_gaps() {
 
 #[test]
 fn control_duplicate_record_is_detected() {
-    for said in [None, Some(Said::Nothing), Some(Said::Perhaps)] {
-        let twice = wrong(|sent, logs| {
-            if let Some(said) = said {
-                sent.iter_mut().for_each(|sent| sent.said = said.clone());
+    for reported in [None, Some(Reported::NoOffset), Some(Reported::Ambiguous)] {
+        let twice = error_after(|sent, logs| {
+            if let Some(reported) = reported {
+                sent.iter_mut().for_each(|sent| sent.reported = reported.clone());
             }
             let last = logs[1][5];
             logs[1].push(last);
@@ -76,17 +76,17 @@ fn control_duplicate_record_is_detected() {
 
 #[test]
 fn control_failed_unsent_and_misplaced_records_are_detected() {
-    let failed = wrong(|sent, _| sent[3].said = Said::Absent("no".to_owned()));
+    let failed = error_after(|sent, _| sent[3].reported = Reported::Absent("no".to_owned()));
     assert!(failed.contains("and failed: no"), "{failed}");
-    let foreign = wrong(|_, logs| logs[0].push(Mark { thread: 7, partition: 0, number: 0 }));
+    let foreign = error_after(|_, logs| logs[0].push(RecordId { thread: 7, partition: 0, number: 0 }));
     assert!(foreign.contains("was never sent"), "{foreign}");
-    let astray = wrong(|_, logs| logs[0].push(Mark { thread: 7, partition: 1, number: 0 }));
+    let astray = error_after(|_, logs| logs[0].push(RecordId { thread: 7, partition: 1, number: 0 }));
     assert!(astray.contains("is in partition 0"), "{astray}");
 }
 
 #[test]
 fn control_reordered_missing_and_repeated_callbacks_are_detected() {
-    let calls: Vec<_> = fine().1.concat();
+    let calls: Vec<_> = correct_history().1.concat();
     check_callbacks(&calls, calls.len()).unwrap();
     let mut swapped = calls.clone();
     swapped.swap(0, 2);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use thalweg::Broker;
 use thalweg::simulation::{Background, Fault, OperationKind, SimulatedDisk};
 
-use crate::plan::Plan;
+use crate::plan::RoundPlan;
 use crate::random::Random;
 
 const EINTR: i32 = 4;
@@ -19,11 +19,17 @@ const ENOSPC: i32 = 28;
 const EDQUOT: i32 = 122;
 
 /// The transient errors to inject.
-const ERRNOS: [i32; 8] = [ENOSPC, ENOSPC, ENOSPC, EINTR, EAGAIN, ENOMEM, EMFILE, EDQUOT];
+const TRANSIENT_ERRNOS: [i32; 8] = [ENOSPC, ENOSPC, ENOSPC, EINTR, EAGAIN, ENOMEM, EMFILE, EDQUOT];
 
 /// Advances the clock and runs the broker's background tasks until `is_over` is set. Injects disk faults while
 /// `is_failing` is set.
-pub(crate) fn live(disk: &SimulatedDisk, broker: &Broker, plan: &Plan, is_failing: &AtomicBool, is_over: &AtomicBool) {
+pub(crate) fn run_background(
+    disk: &SimulatedDisk,
+    broker: &Broker,
+    plan: &RoundPlan,
+    is_failing: &AtomicBool,
+    is_over: &AtomicBool,
+) {
     let mut random = Random(plan.seed ^ 0xd15c);
     let mut full_for = 0;
     while !is_over.load(Ordering::Acquire) {
@@ -49,14 +55,14 @@ pub(crate) fn live(disk: &SimulatedDisk, broker: &Broker, plan: &Plan, is_failin
     }
 }
 
-fn fault(random: &mut Random, plan: &Plan) -> Fault {
+fn fault(random: &mut Random, plan: &RoundPlan) -> Fault {
     let kind = match random.below(20) {
         0 => OperationKind::Create,
-        1 if plan.breaks => OperationKind::SetLen,
-        2 if plan.breaks => OperationKind::Sync,
+        1 if plan.has_permanent_faults => OperationKind::SetLen,
+        2 if plan.has_permanent_faults => OperationKind::Sync,
         _ => OperationKind::Write,
     };
-    let errno = if plan.breaks && random.percent(10) { EIO } else { random.pick(&ERRNOS) };
+    let errno = if plan.has_permanent_faults && random.percent(10) { EIO } else { random.pick(&TRANSIENT_ERRNOS) };
     let fault = Fault::of(kind).after(random.below(6)).errno(errno);
     if random.percent(50) { fault.written(random.below(300)) } else { fault }
 }

@@ -30,8 +30,8 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use plan::Plan;
-use round::Tally;
+use plan::RoundPlan;
+use round::RoundStats;
 
 /// The environment variable for the number of rounds.
 const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
@@ -40,16 +40,16 @@ const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
 const SEED: &str = "THALWEG_STRESS_SEED";
 
 /// The time after which a round counts as hung. A round normally takes tens of milliseconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn run(rounds: u64, plan: impl Fn(u64) -> Plan) -> Tally {
+fn run(rounds: u64, plan: impl Fn(u64) -> RoundPlan) -> RoundStats {
     let first = std::env::var(SEED).map_or(0, |seed| seed.parse().unwrap());
-    let mut tally = Tally::default();
+    let mut tally = RoundStats::default();
     for seed in first..first + rounds {
         let plan = plan(seed);
-        let done = watched(&format!("seed {seed}: {plan:?}"), || round::run(&plan, &mut tally));
-        if let Err(wrong) = done {
-            panic!("seed {seed}: {wrong}; {plan:?}; {tally:?}");
+        let done = with_watchdog(&format!("seed {seed}: {plan:?}"), || round::run(&plan, &mut tally));
+        if let Err(error) = done {
+            panic!("seed {seed}: {error}; {plan:?}; {tally:?}");
         }
     }
     println!("{tally:?}");
@@ -57,11 +57,11 @@ fn run(rounds: u64, plan: impl Fn(u64) -> Plan) -> Tally {
 }
 
 /// Runs `round`, and aborts the process with the message `what` if it hangs.
-fn watched<T>(what: &str, round: impl FnOnce() -> T) -> T {
+fn with_watchdog<T>(what: &str, round: impl FnOnce() -> T) -> T {
     let (ended, has_ended) = channel::<()>();
     thread::scope(|scope| {
         scope.spawn(move || {
-            if has_ended.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+            if has_ended.recv_timeout(HANG_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
                 let _ = writeln!(std::io::stderr(), "the round hangs: {what}");
                 std::process::abort();
             }
@@ -78,13 +78,13 @@ fn rounds() -> u64 {
 
 #[test]
 fn per_thread_send_order_is_preserved_on_failing_disk() {
-    let tally = run(rounds(), Plan::failing);
+    let tally = run(rounds(), RoundPlan::failing);
     // Make sure that the rounds exercised every case.
     assert!(0 < tally.acknowledged && 0 < tally.failed && 0 < tally.retries && 0 < tally.kills, "{tally:?}");
 }
 
 #[test]
 fn per_thread_send_order_is_preserved_on_real_disk() {
-    let tally = run(rounds().div_ceil(6), Plan::real);
+    let tally = run(rounds().div_ceil(6), RoundPlan::real);
     assert!(0 < tally.acknowledged && tally.failed == 0, "{tally:?}");
 }

@@ -8,7 +8,7 @@ use crate::random::Random;
 
 /// The configuration of one round.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct RoundPlan {
     pub(crate) seed: u64,
     /// The number of records that each thread sends.
     pub(crate) records: usize,
@@ -22,7 +22,7 @@ pub(crate) struct Plan {
     durability: Durability,
     pub(crate) disk: Disk,
     /// Whether permanent faults are injected too, such as failed syncs, after which a partition rejects appends.
-    pub(crate) breaks: bool,
+    pub(crate) has_permanent_faults: bool,
     /// Whether the process is killed while the threads are sending.
     pub(crate) is_killed: bool,
 }
@@ -33,11 +33,11 @@ pub(crate) enum Disk {
     Simulated,
 }
 
-impl Plan {
+impl RoundPlan {
     /// Returns the plan for a round on the simulated, failing disk.
     pub(crate) fn failing(seed: u64) -> Self {
         let mut random = Random(seed);
-        Plan {
+        RoundPlan {
             seed,
             records: 100,
             partitions: random.pick(&[1, 1, 2, 5]),
@@ -49,16 +49,16 @@ impl Plan {
             idempotence: random.percent(80),
             durability: random.pick(&[Durability::Os, Durability::Interval, Durability::Fsync]),
             disk: Disk::Simulated,
-            breaks: random.percent(20),
+            has_permanent_faults: random.percent(20),
             is_killed: random.percent(40),
         }
     }
 
     /// Returns the plan for a round on the real disk, with the broker's own threads and clock.
     pub(crate) fn real(seed: u64) -> Self {
-        let plan = Plan::failing(!seed);
+        let plan = RoundPlan::failing(!seed);
         let (disk, records) = (Disk::Real, 300);
-        Plan { seed, records, disk, breaks: false, is_killed: false, ..plan }
+        RoundPlan { seed, records, disk, has_permanent_faults: false, is_killed: false, ..plan }
     }
 
     pub(crate) fn producer(&self) -> ProducerConfig {
@@ -78,7 +78,7 @@ impl Plan {
     }
 
     /// Returns whether acknowledged records are guaranteed to be synced.
-    pub(crate) fn promises_syncs(&self) -> bool {
+    pub(crate) fn syncs_before_ack(&self) -> bool {
         self.acks == Acks::All && self.durability == Durability::Fsync
     }
 

@@ -10,46 +10,46 @@ use thalweg::TopicPartition;
 use thalweg::simulation::SimulatedDisk;
 use thalweg::{Ack, Acks, Broker, BrokerConfig, Error, ErrorKind, Producer, ProducerRecord, RecordMetadata};
 
-use crate::checker::{Mark, Said, Sent, check, check_callbacks, read};
-use crate::disk::live;
-use crate::plan::{Disk, Plan};
+use crate::checker::{RecordId, Reported, SentRecord, check, check_callbacks, read};
+use crate::disk::run_background;
+use crate::plan::{Disk, RoundPlan};
 use crate::random::Random;
 
 const THREADS: usize = 8;
 
 /// Statistics over all rounds.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct RoundStats {
     pub(crate) rounds: usize,
     pub(crate) kills: usize,
     pub(crate) acknowledged: usize,
     pub(crate) failed: usize,
     /// Failed records that may or may not be in the log.
-    pub(crate) perhaps: usize,
+    pub(crate) ambiguous: usize,
     pub(crate) callbacks: usize,
     pub(crate) retries: u64,
 }
 
 /// The state that the sending threads of a round share.
-struct Game<'a> {
-    plan: &'a Plan,
+struct RoundState<'a> {
+    plan: &'a RoundPlan,
     producer: Producer,
     /// Records sent so far.
     sent: AtomicUsize,
     is_killed: AtomicBool,
     /// The records whose callbacks have run, in the order in which they ran.
-    called: Arc<Mutex<Vec<Mark>>>,
+    called: Arc<Mutex<Vec<RecordId>>>,
 }
 
 /// How a thread obtains the result of a record.
-enum Known {
+enum ResultSource {
     Outcome(Result<i64, Error>),
     Ack(Ack),
     /// The slot into which the record's callback stores the result.
     Callback(Arc<Mutex<Option<Result<i64, Error>>>>),
 }
 
-pub(crate) fn run(plan: &Plan, tally: &mut Tally) -> Result<(), String> {
+pub(crate) fn run(plan: &RoundPlan, totals: &mut RoundStats) -> Result<(), String> {
     let memory = Path::new("/dev/shm");
     let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
     let dir = dir.path().join("data");
@@ -60,7 +60,7 @@ pub(crate) fn run(plan: &Plan, tally: &mut Tally) -> Result<(), String> {
     };
     let broker = open();
     broker.create_topic("t", plan.partitions, plan.topic()).unwrap();
-    let game = Game {
+    let round = RoundState {
         plan,
         producer: broker.producer(plan.producer()).unwrap(),
         sent: AtomicUsize::new(0),
@@ -68,39 +68,41 @@ pub(crate) fn run(plan: &Plan, tally: &mut Tally) -> Result<(), String> {
         called: Arc::default(),
     };
     let (is_failing, is_over) = (AtomicBool::new(true), AtomicBool::new(false));
-    let known = thread::scope(|scope| {
+    let results = thread::scope(|scope| {
         if plan.disk == Disk::Simulated {
-            scope.spawn(|| live(&disk, &broker, plan, &is_failing, &is_over));
+            scope.spawn(|| run_background(&disk, &broker, plan, &is_failing, &is_over));
         }
-        let game = &game;
-        let senders: Vec<_> = (0..THREADS).map(|thread| scope.spawn(move || game.send(thread))).collect();
-        let moment = Random(plan.seed ^ 0xdead).below(THREADS * plan.records);
+        let round = &round;
+        let senders: Vec<_> = (0..THREADS).map(|thread| scope.spawn(move || round.send(thread))).collect();
+        let kill_after = Random(plan.seed ^ 0xdead).below(THREADS * plan.records);
         while !senders.iter().all(|sender| sender.is_finished()) {
-            if plan.is_killed && !game.is_killed.load(Ordering::Relaxed) && moment <= game.sent.load(Ordering::Relaxed)
+            if plan.is_killed
+                && !round.is_killed.load(Ordering::Relaxed)
+                && kill_after <= round.sent.load(Ordering::Relaxed)
             {
                 disk.kill();
-                game.is_killed.store(true, Ordering::Release);
+                round.is_killed.store(true, Ordering::Release);
                 // Release the senders that are blocked on buffer memory, which a real kill would have terminated.
-                let _ = game.producer.close_timeout(Duration::ZERO);
+                let _ = round.producer.close_timeout(Duration::ZERO);
             }
             thread::yield_now();
         }
         is_failing.store(false, Ordering::Release);
-        let known: Vec<_> = senders.into_iter().flat_map(|sender| sender.join().unwrap()).collect();
-        let known = game.settle(known);
+        let results: Vec<_> = senders.into_iter().flat_map(|sender| sender.join().unwrap()).collect();
+        let results = round.collect_results(results);
         is_over.store(true, Ordering::Release);
-        known
+        results
     });
-    let sent: Vec<_> = known?;
-    let stats = game.producer.stats();
-    tally.retries += stats.record_retry_total;
-    tally.rounds += 1;
-    tally.kills += usize::from(plan.is_killed);
-    for Sent { said, .. } in &sent {
-        match said {
-            Said::At(_) | Said::Nothing => tally.acknowledged += 1,
-            Said::Absent(_) => tally.failed += 1,
-            Said::Perhaps => (tally.failed, tally.perhaps) = (tally.failed + 1, tally.perhaps + 1),
+    let sent: Vec<_> = results?;
+    let stats = round.producer.stats();
+    totals.retries += stats.record_retry_total;
+    totals.rounds += 1;
+    totals.kills += usize::from(plan.is_killed);
+    for SentRecord { reported, .. } in &sent {
+        match reported {
+            Reported::At(_) | Reported::NoOffset => totals.acknowledged += 1,
+            Reported::Absent(_) => totals.failed += 1,
+            Reported::Ambiguous => (totals.failed, totals.ambiguous) = (totals.failed + 1, totals.ambiguous + 1),
         }
     }
     if !plan.is_killed {
@@ -109,14 +111,14 @@ pub(crate) fn run(plan: &Plan, tally: &mut Tally) -> Result<(), String> {
         if stats.buffer_available_bytes != stats.buffer_total_bytes {
             return Err(format!("buffer memory was leaked: {stats:?}"));
         }
-        let called = game.called.lock().unwrap();
-        tally.callbacks += called.len();
+        let called = round.called.lock().unwrap();
+        totals.callbacks += called.len();
     }
     match plan.disk {
-        Disk::Real => drop((game, broker)),
+        Disk::Real => drop((round, broker)),
         Disk::Simulated => {
             disk.kill();
-            drop(game);
+            drop(round);
             disk.kill_broker(broker);
         }
     }
@@ -124,11 +126,11 @@ pub(crate) fn run(plan: &Plan, tally: &mut Tally) -> Result<(), String> {
     disk.set_capacity(None);
     let broker = open();
     // A kill loses nothing that was written, but a failed sync may.
-    let may_be_shorter = plan.breaks && !plan.promises_syncs();
+    let may_be_shorter = plan.has_permanent_faults && !plan.syncs_before_ack();
     check(&sent, &logs(&broker, plan)?, may_be_shorter).map_err(|wrong| format!("after reopening: {wrong}"))
 }
 
-fn logs(broker: &Broker, plan: &Plan) -> Result<Vec<Vec<Mark>>, String> {
+fn logs(broker: &Broker, plan: &RoundPlan) -> Result<Vec<Vec<RecordId>>, String> {
     let read = |number| read(&broker.partition(&TopicPartition::new("t", number)).unwrap());
     (0..plan.partitions).map(read).collect()
 }
@@ -137,12 +139,12 @@ fn offset(outcome: thalweg::Result<RecordMetadata>) -> Result<i64, Error> {
     outcome.map(|metadata| metadata.offset)
 }
 
-impl Game<'_> {
+impl RoundState<'_> {
     /// Sends one thread's records, and waits for some of them.
-    fn send(&self, thread: usize) -> Vec<(Mark, Known)> {
+    fn send(&self, thread: usize) -> Vec<(RecordId, ResultSource)> {
         let mut random = Random(self.plan.seed.wrapping_mul(31).wrapping_add(thread as u64));
         let mut numbers = vec![0; self.plan.partitions as usize];
-        let mut known = Vec::new();
+        let mut results = Vec::new();
         // A thread uses callbacks for all its records or for none, because the order check needs an unbroken sequence.
         let has_callbacks = thread.is_multiple_of(2);
         for _ in 0..self.plan.records {
@@ -150,75 +152,75 @@ impl Game<'_> {
                 break;
             }
             let partition = random.below(numbers.len());
-            let mark = Mark { thread, partition: partition as i32, number: numbers[partition] };
+            let id = RecordId { thread, partition: partition as i32, number: numbers[partition] };
             numbers[partition] += 1;
             let padding = random.pick(&[0, 10, 100, 400]);
-            let value = mark.value(padding);
-            let record = ProducerRecord::new("t", &value).partition(mark.partition);
+            let value = id.value(padding);
+            let record = ProducerRecord::new("t", &value).partition(id.partition);
             let sent = self.producer.send(record);
             self.sent.fetch_add(1, Ordering::Relaxed);
             let ack = match sent {
                 Ok(ack) => ack,
                 Err(error) => {
-                    known.push((mark, Known::Outcome(Err(error))));
+                    results.push((id, ResultSource::Outcome(Err(error))));
                     continue;
                 }
             };
-            known.push((mark, self.follow(ack, mark, has_callbacks, &mut random)));
+            results.push((id, self.track(ack, id, has_callbacks, &mut random)));
         }
-        known
+        results
     }
 
-    fn follow(&self, ack: Ack, mark: Mark, has_callbacks: bool, random: &mut Random) -> Known {
+    fn track(&self, ack: Ack, id: RecordId, has_callbacks: bool, random: &mut Random) -> ResultSource {
         if has_callbacks {
-            let told = Arc::new(Mutex::new(None));
-            let (telling, called) = (Arc::clone(&told), Arc::clone(&self.called));
+            let slot = Arc::new(Mutex::new(None));
+            let (callback_slot, called) = (Arc::clone(&slot), Arc::clone(&self.called));
             ack.on_complete(move |outcome| {
-                called.lock().unwrap().push(mark);
-                let before = telling.lock().unwrap().replace(offset(outcome));
+                called.lock().unwrap().push(id);
+                let before = callback_slot.lock().unwrap().replace(offset(outcome));
                 assert!(before.is_none());
             });
-            Known::Callback(told)
+            ResultSource::Callback(slot)
         } else if !self.plan.is_killed && random.percent(10) {
-            Known::Outcome(offset(ack.wait()))
+            ResultSource::Outcome(offset(ack.wait()))
         } else {
-            Known::Ack(ack)
+            ResultSource::Ack(ack)
         }
     }
 
     /// Collects the final result of every record, and checks the callbacks.
-    fn settle(&self, known: Vec<(Mark, Known)>) -> Result<Vec<Sent>, String> {
+    fn collect_results(&self, results: Vec<(RecordId, ResultSource)>) -> Result<Vec<SentRecord>, String> {
         if !self.plan.is_killed {
             let _ = self.producer.flush(); // the acknowledgements report any error too
         }
         let mut expected = 0;
         let mut sent = Vec::new();
-        for (mark, known) in known {
-            let outcome = match known {
-                Known::Outcome(outcome) => Some(outcome),
-                Known::Ack(ack) if self.plan.is_killed => ack.try_wait().map(offset),
-                Known::Ack(ack) => Some(offset(ack.wait())),
-                Known::Callback(told) => {
+        for (id, results) in results {
+            let outcome = match results {
+                ResultSource::Outcome(outcome) => Some(outcome),
+                ResultSource::Ack(ack) if self.plan.is_killed => ack.try_wait().map(offset),
+                ResultSource::Ack(ack) => Some(offset(ack.wait())),
+                ResultSource::Callback(slot) => {
                     expected += 1;
-                    let told = told.lock().unwrap().take();
-                    if told.is_none() && !self.plan.is_killed {
-                        return Err(format!("the callback of {mark} had not run after the flush"));
+                    let slot = slot.lock().unwrap().take();
+                    if slot.is_none() && !self.plan.is_killed {
+                        return Err(format!("the callback of {id} had not run after the flush"));
                     }
-                    told
+                    slot
                 }
             };
             if let Some(Err(error)) = &outcome
                 && matches!(error.kind(), ErrorKind::IllegalState { .. } | ErrorKind::IllegalArgument { .. })
             {
-                return Err(format!("{mark}: {error}"));
+                return Err(format!("{id}: {error}"));
             }
-            let said = outcome.map_or(Said::Perhaps, |outcome| Said::of(&outcome, self.plan.acks));
-            sent.push(Sent { mark, said });
+            let reported = outcome.map_or(Reported::Ambiguous, |outcome| Reported::of(&outcome, self.plan.acks));
+            sent.push(SentRecord { id, reported });
         }
         let called = self.called.lock().unwrap();
         let is_all = !self.plan.is_killed;
         check_callbacks(&called, if is_all { expected } else { called.len() })?;
-        if self.plan.acks == Acks::None && sent.iter().any(|sent| matches!(sent.said, Said::At(_))) {
+        if self.plan.acks == Acks::None && sent.iter().any(|sent| matches!(sent.reported, Reported::At(_))) {
             return Err("an offset was reported although acks=0".to_owned());
         }
         Ok(sent)

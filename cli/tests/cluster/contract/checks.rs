@@ -12,47 +12,47 @@ use thalweg::{
     RecordPart, TopicPartition, typed,
 };
 
-use super::store::{Store, group};
+use super::store::{TestStore, group};
 
 /// A description of the expected behaviour, and the function that checks it.
-type Promise = (&'static str, fn(&Store));
+type ContractCheck = (&'static str, fn(&TestStore));
 
-pub(crate) const PROMISES: &[Promise] = &[
-    ("consumed records equal the sent records", records_come_back),
-    ("a new topic is usable immediately", a_new_topic_is_there),
-    ("a key determines the partition", a_key_has_its_partition),
-    ("a group resumes at its committed offset", a_group_goes_on),
-    ("auto-commit commits on close", commits_are_automatic),
-    ("seek moves the position", positions_can_be_moved),
+pub(crate) const CHECKS: &[ContractCheck] = &[
+    ("consumed records equal the sent records", consumed_records_equal_sent_records),
+    ("a new topic is usable immediately", new_topic_is_usable_immediately),
+    ("a key determines the partition", key_determines_partition),
+    ("a group resumes at its committed offset", group_resumes_at_committed_offset),
+    ("auto-commit commits on close", auto_commit_commits_on_close),
+    ("seek moves the position", seek_moves_the_position),
     ("partitions can be paused", partitions_can_be_paused),
     ("offsets can be looked up", offsets_can_be_looked_up),
-    ("partitions are divided among members", members_share),
+    ("partitions are divided among members", partitions_are_divided_among_members),
     ("an idle member takes over from a leaving member", an_idle_member_takes_over),
-    ("partitions stay paused through a rebalance", pauses_stay),
-    ("unsubscribe works at any point of a join", subscriptions_can_end),
-    ("unsubscribe works before the assignment is polled", an_unpolled_subscription_ends),
-    ("flush cuts linger.ms short", a_flush_ends_lingering),
-    ("try_send returns the record when the buffer is full", try_send_gives_back),
+    ("partitions stay paused through a rebalance", pause_survives_a_rebalance),
+    ("unsubscribe works at any point of a join", unsubscribe_works_during_a_join),
+    ("unsubscribe works before the assignment is polled", unsubscribe_works_before_assignment_is_polled),
+    ("flush cuts linger.ms short", flush_cuts_linger_short),
+    ("try_send returns the record when the buffer is full", try_send_returns_the_record_when_full),
     ("a listener can seek and commit", a_listener_can_seek),
-    ("async commits complete and run their callbacks", commits_in_the_background),
-    ("pending commits complete before unsubscribe returns", commits_come_before_the_end),
-    ("a pattern without a match revokes all partitions", a_pattern_can_lose_its_topics),
-    ("another thread can wake a poll", a_poll_can_be_ended),
-    ("misuse returns the expected error kinds", mistakes_are_told),
-    ("auto.offset.reset selects the start position", policies_say_where_to_begin),
-    ("an out-of-range position follows auto.offset.reset", lost_positions_are_reset),
-    ("typed records round-trip", records_have_types),
+    ("async commits complete and run their callbacks", async_commits_run_their_callbacks),
+    ("pending commits complete before unsubscribe returns", pending_commits_complete_before_unsubscribe),
+    ("a pattern without a match revokes all partitions", unmatched_pattern_revokes_partitions),
+    ("another thread can wake a poll", waker_interrupts_a_poll),
+    ("misuse returns the expected error kinds", misuse_returns_expected_errors),
+    ("auto.offset.reset selects the start position", auto_offset_reset_selects_the_start),
+    ("an out-of-range position follows auto.offset.reset", out_of_range_position_is_reset),
+    ("typed records round-trip", typed_records_round_trip),
     ("a serializer can have a schema", a_serializer_can_have_a_schema),
-    ("the async API works", tasks_can_wait),
-    ("transactions are atomic", transactions_are_whole),
+    ("the async API works", async_api_works),
+    ("transactions are atomic", transactions_are_atomic),
     ("a new producer fences the old one with the same transactional id", zombies_are_fenced),
 ];
 
-const LONG: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Polls until `count` values have arrived, and returns them.
 fn values(consumer: &mut Consumer, count: usize) -> Vec<String> {
-    let (mut found, until) = (Vec::new(), Instant::now() + LONG);
+    let (mut found, until) = (Vec::new(), Instant::now() + TEST_TIMEOUT);
     while found.len() < count {
         assert!(Instant::now() < until, "{found:?}");
         let records = consumer.poll(Duration::from_secs(1)).unwrap();
@@ -61,13 +61,13 @@ fn values(consumer: &mut Consumer, count: usize) -> Vec<String> {
     found
 }
 
-fn assigned(store: &Store, topic: &str) -> (Consumer, TopicPartition) {
+fn assigned(store: &TestStore, topic: &str) -> (Consumer, TopicPartition) {
     let (mut consumer, partition) = (store.consumer(group(topic)), TopicPartition::new(topic, 0));
     consumer.assign(std::slice::from_ref(&partition)).unwrap();
     (consumer, partition)
 }
 
-fn records_come_back(store: &Store) {
+fn consumed_records_equal_sent_records(store: &TestStore) {
     let (topic, producer) = (store.topic(1), store.producer());
     let records = [
         ProducerRecord::new(&topic, "a").timestamp(1_700_000_000_000),
@@ -88,7 +88,7 @@ fn records_come_back(store: &Store) {
     let (mut consumer, _) = assigned(store, &topic);
     let mut seen = 0;
     while seen < records.len() {
-        for record in &consumer.poll(LONG).unwrap() {
+        for record in &consumer.poll(TEST_TIMEOUT).unwrap() {
             let sent = &records[seen];
             assert_eq!(
                 (record.offset(), record.key(), record.value()),
@@ -105,7 +105,7 @@ fn records_come_back(store: &Store) {
     assert_eq!(*closed.kind(), ErrorKind::Closed);
 }
 
-fn a_new_topic_is_there(store: &Store) {
+fn new_topic_is_usable_immediately(store: &TestStore) {
     let mut consumer = store.consumer(ConsumerConfig::new());
     for _ in 0..10 {
         let last = [TopicPartition::new(store.topic(8).as_str(), 7)];
@@ -114,7 +114,7 @@ fn a_new_topic_is_there(store: &Store) {
     }
 }
 
-fn a_key_has_its_partition(store: &Store) {
+fn key_determines_partition(store: &TestStore) {
     let (topic, producer) = (store.topic(12), store.producer());
     for (key, partition) in [("user-1", 8), ("", 9)] {
         let sent = producer.send(ProducerRecord::new(&topic, "v").key(key)).unwrap().wait().unwrap();
@@ -125,7 +125,7 @@ fn a_key_has_its_partition(store: &Store) {
     assert_eq!(explicit.wait().unwrap().partition.partition(), 3);
 }
 
-fn a_group_goes_on(store: &Store) {
+fn group_resumes_at_committed_offset(store: &TestStore) {
     let topic = store.topic_with(&["a", "b", "c", "d"]);
     let config = || group(&topic).enable_auto_commit(false).max_poll_records(2);
     let mut consumer = store.consumer(config());
@@ -144,7 +144,7 @@ fn a_group_goes_on(store: &Store) {
     assert_eq!((committed.offset(), committed.metadata()), (1, "why"));
 }
 
-fn commits_are_automatic(store: &Store) {
+fn auto_commit_commits_on_close(store: &TestStore) {
     let topic = store.topic_with(&["a", "b"]);
     for (expected, next) in [(&["a", "b"][..], "c"), (&["c"], "d"), (&["d"], "e")] {
         let mut consumer = store.consumer(group(&topic));
@@ -155,7 +155,7 @@ fn commits_are_automatic(store: &Store) {
     }
 }
 
-fn positions_can_be_moved(store: &Store) {
+fn seek_moves_the_position(store: &TestStore) {
     let topic = store.topic_with(&["a", "b", "c", "d"]);
     let (mut consumer, partition) = assigned(store, &topic);
     assert_eq!(consumer.position(&partition).unwrap(), 0);
@@ -174,7 +174,7 @@ fn positions_can_be_moved(store: &Store) {
     assert_eq!(values(&mut consumer, 1), ["e"]);
 }
 
-fn partitions_can_be_paused(store: &Store) {
+fn partitions_can_be_paused(store: &TestStore) {
     let (topic, producer) = (store.topic(2), store.producer());
     let send = |value: &str| {
         for partition in 0..2 {
@@ -195,7 +195,7 @@ fn partitions_can_be_paused(store: &Store) {
     assert_eq!(values(&mut consumer, 2), ["a0", "b0"]);
 }
 
-fn offsets_can_be_looked_up(store: &Store) {
+fn offsets_can_be_looked_up(store: &TestStore) {
     let (topic, producer) = (store.topic(2), store.producer());
     for timestamp in [1000, 3000, 2000] {
         let record = ProducerRecord::new(&topic, "v").partition(0).timestamp(1_700_000_000_000 + timestamp);
@@ -217,13 +217,13 @@ fn offsets_can_be_looked_up(store: &Store) {
 
 /// A rebalance listener that records its callbacks.
 #[derive(Clone, Default)]
-struct Notes(Arc<Mutex<Vec<Note>>>);
+struct RecordingListener(Arc<Mutex<Vec<ListenerCall>>>);
 
 /// The name of a rebalance callback, and the partition numbers passed to it.
-type Note = (&'static str, Vec<i32>);
+type ListenerCall = (&'static str, Vec<i32>);
 
-impl Notes {
-    fn note(&self, what: &'static str, partitions: &[TopicPartition]) -> ListenerResult {
+impl RecordingListener {
+    fn record_call(&self, what: &'static str, partitions: &[TopicPartition]) -> ListenerResult {
         let mut numbers: Vec<_> = partitions.iter().map(TopicPartition::partition).collect();
         numbers.sort_unstable();
         self.0.lock().unwrap().push((what, numbers));
@@ -235,31 +235,31 @@ impl Notes {
     }
 }
 
-impl RebalanceListener for Notes {
+impl RebalanceListener for RecordingListener {
     fn on_partitions_revoked(&mut self, _: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
-        self.note("revoked", partitions)
+        self.record_call("revoked", partitions)
     }
 
     fn on_partitions_assigned(&mut self, _: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
-        self.note("assigned", partitions)
+        self.record_call("assigned", partitions)
     }
 }
 
-fn members_share(store: &Store) {
-    let (topic, notes) = (store.topic(2), [Notes::default(), Notes::default()]);
+fn partitions_are_divided_among_members(store: &TestStore) {
+    let (topic, listeners) = (store.topic(2), [RecordingListener::default(), RecordingListener::default()]);
     let mut members = [0, 1].map(|_| store.consumer(group(&topic)));
-    let until = Instant::now() + LONG;
-    members[0].subscribe_with(&[&topic], notes[0].clone()).unwrap();
+    let until = Instant::now() + TEST_TIMEOUT;
+    members[0].subscribe_with(&[&topic], listeners[0].clone()).unwrap();
     while members[0].assignment().len() < 2 {
         assert!(Instant::now() < until);
         members[0].poll(Duration::from_millis(100)).unwrap();
     }
-    members[1].subscribe_with(&[&topic], notes[1].clone()).unwrap();
+    members[1].subscribe_with(&[&topic], listeners[1].clone()).unwrap();
     while members.iter().any(|member| member.assignment().len() != 1) {
         assert!(Instant::now() < until);
         members.iter_mut().for_each(|member| drop(member.poll(Duration::from_millis(100)).unwrap()));
     }
-    assert!(notes[0].last("revoked").is_some() && notes[1].last("assigned").unwrap().len() == 1);
+    assert!(listeners[0].last("revoked").is_some() && listeners[1].last("assigned").unwrap().len() == 1);
     let producer = store.producer();
     for partition in 0..2 {
         producer.send(ProducerRecord::new(&topic, "v").partition(partition)).unwrap().wait().unwrap();
@@ -267,20 +267,20 @@ fn members_share(store: &Store) {
     members.iter_mut().for_each(|member| assert_eq!(values(member, 1), ["v"]));
     let [first, second] = members;
     first.close().unwrap();
-    assert_eq!(notes[0].last("revoked").unwrap().len(), 1);
+    assert_eq!(listeners[0].last("revoked").unwrap().len(), 1);
     second.close().unwrap();
 }
 
 /// Polls all members in turn until `is_done`.
 fn poll_until(members: &mut [Consumer], mut is_done: impl FnMut(&mut [Consumer]) -> bool) {
-    let until = Instant::now() + LONG;
+    let until = Instant::now() + TEST_TIMEOUT;
     while !is_done(members) {
         assert!(Instant::now() < until, "{members:?}");
         members.iter_mut().for_each(|member| drop(member.poll(Duration::from_millis(50)).unwrap()));
     }
 }
 
-fn an_idle_member_takes_over(store: &Store) {
+fn an_idle_member_takes_over(store: &TestStore) {
     for strategy in [AssignmentStrategy::Range, AssignmentStrategy::CooperativeSticky] {
         let topic = store.topic(1);
         let mut members: Vec<_> = (0..2)
@@ -300,7 +300,7 @@ fn an_idle_member_takes_over(store: &Store) {
     }
 }
 
-fn pauses_stay(store: &Store) {
+fn pause_survives_a_rebalance(store: &TestStore) {
     let (topic, other) = (store.topic(1), store.topic(1));
     let mut first = store.consumer(group(&topic));
     first.subscribe(&[&topic]).unwrap();
@@ -319,7 +319,7 @@ fn pauses_stay(store: &Store) {
     assert_eq!(values(&mut members[0], 1), ["v"]);
 }
 
-fn subscriptions_can_end(store: &Store) {
+fn unsubscribe_works_during_a_join(store: &TestStore) {
     let (topic, other) = (store.topic_with(&["a"]), store.topic_with(&["b"]));
     let mut consumer = store.consumer(group(&topic));
     for wait in [0, 1, 10, 100, 1000] {
@@ -335,7 +335,7 @@ fn subscriptions_can_end(store: &Store) {
     consumer.close().unwrap();
 }
 
-fn an_unpolled_subscription_ends(store: &Store) {
+fn unsubscribe_works_before_assignment_is_polled(store: &TestStore) {
     let (topic, other) = (store.topic(1), store.topic_with(&["b"]));
     for strategy in [AssignmentStrategy::Range, AssignmentStrategy::CooperativeSticky] {
         let config = group(&format!("{topic}-{}", strategy.name())).partition_assignment_strategy([strategy]);
@@ -352,9 +352,9 @@ fn an_unpolled_subscription_ends(store: &Store) {
     }
 }
 
-fn a_flush_ends_lingering(store: &Store) {
+fn flush_cuts_linger_short(store: &TestStore) {
     let topic = store.topic(1);
-    let config = ProducerConfig::new().linger(LONG * 2).delivery_timeout(LONG * 10);
+    let config = ProducerConfig::new().linger(TEST_TIMEOUT * 2).delivery_timeout(TEST_TIMEOUT * 10);
     let began = Instant::now();
     let producer = store.try_producer(config.clone()).unwrap();
     let sent = producer.send(ProducerRecord::new(&topic, "a")).unwrap();
@@ -363,13 +363,13 @@ fn a_flush_ends_lingering(store: &Store) {
     store.try_producer(config).unwrap().send(ProducerRecord::new(&topic, "b")).unwrap().detach(); // dropping the producer flushes it
     let (mut consumer, _) = assigned(store, &topic);
     assert_eq!(values(&mut consumer, 2), ["a", "b"]);
-    assert!(began.elapsed() < LONG, "flush and drop should not wait for linger.ms");
+    assert!(began.elapsed() < TEST_TIMEOUT, "flush and drop should not wait for linger.ms");
     let small = store.try_producer(ProducerConfig::new().buffer_memory(20_000)).unwrap();
     let large = small.send(ProducerRecord::new(&topic, &vec![7; 30_000])).unwrap().wait().unwrap_err();
     assert!(matches!(large.kind(), ErrorKind::BufferExhausted { .. } | ErrorKind::RecordTooLarge { .. }), "{large}");
 }
 
-fn try_send_gives_back(store: &Store) {
+fn try_send_returns_the_record_when_full(store: &TestStore) {
     let (topic, value) = (store.topic(1), [7; 1000]);
     let config = ProducerConfig::new().buffer_memory(40_000).linger(Duration::from_secs(20));
     let producer = store.try_producer(config.transactional_id(&topic)).unwrap();
@@ -389,7 +389,7 @@ fn try_send_gives_back(store: &Store) {
     assert!(!taken.is_empty() && taken.into_iter().all(|ack| ack.wait().is_ok()));
 }
 
-fn commits_come_before_the_end(store: &Store) {
+fn pending_commits_complete_before_unsubscribe(store: &TestStore) {
     let topic = store.topic_with(&["a"]);
     let (mut consumer, partition) = assigned(store, &topic);
     assert_eq!(values(&mut consumer, 1), ["a"]);
@@ -399,12 +399,12 @@ fn commits_come_before_the_end(store: &Store) {
     assert_eq!(consumer.committed(&[partition]).unwrap()[0].1.as_ref().map(OffsetAndMetadata::offset), Some(1));
 }
 
-fn a_pattern_can_lose_its_topics(store: &Store) {
+fn unmatched_pattern_revokes_partitions(store: &TestStore) {
     let topic = store.topic_with(&["a", "b"]);
     let (mut consumer, positions) = (store.consumer(group(&topic)), Arc::default());
-    consumer.subscribe_pattern(&topic, Own(Arc::clone(&positions))).unwrap();
+    consumer.subscribe_pattern(&topic, SeekingListener(Arc::clone(&positions))).unwrap();
     assert_eq!(values(&mut consumer, 1), ["b"]);
-    consumer.subscribe_pattern("no-such-topic", Own(Arc::clone(&positions))).unwrap();
+    consumer.subscribe_pattern("no-such-topic", SeekingListener(Arc::clone(&positions))).unwrap();
     poll_until(&mut [consumer], |members| members[0].assignment().is_empty());
     assert_eq!(positions.lock().unwrap().first(), Some(&2));
 }
@@ -423,16 +423,16 @@ impl Serializer<str> for WithSchema {
     }
 }
 
-fn a_serializer_can_have_a_schema(store: &Store) {
+fn a_serializer_can_have_a_schema(store: &TestStore) {
     let topic = store.topic(1);
     let producer = typed::Producer::<str, str>::checked(store.producer(), StringSerializer, WithSchema).unwrap();
     producer.send(typed::Record::new(&topic, "figs")).unwrap().wait().unwrap();
 }
 
 /// A rebalance listener that seeks to offset 1 on assignment, and commits and records its position on revocation.
-struct Own(Arc<Mutex<Vec<i64>>>);
+struct SeekingListener(Arc<Mutex<Vec<i64>>>);
 
-impl RebalanceListener for Own {
+impl RebalanceListener for SeekingListener {
     fn on_partitions_assigned(
         &mut self,
         rebalance: &mut Rebalance<'_>,
@@ -456,10 +456,10 @@ impl RebalanceListener for Own {
     }
 }
 
-fn a_listener_can_seek(store: &Store) {
+fn a_listener_can_seek(store: &TestStore) {
     let topic = store.topic_with(&["a", "b", "c"]);
     let (mut consumer, positions) = (store.consumer(group(&topic).enable_auto_commit(false)), Arc::default());
-    consumer.subscribe_with(&[&topic], Own(Arc::clone(&positions))).unwrap();
+    consumer.subscribe_with(&[&topic], SeekingListener(Arc::clone(&positions))).unwrap();
     assert_eq!(values(&mut consumer, 2), ["b", "c"]);
     consumer.unsubscribe().unwrap();
     assert_eq!(*positions.lock().unwrap(), [3]);
@@ -469,26 +469,30 @@ fn a_listener_can_seek(store: &Store) {
     assert!(matches!(error.kind(), ErrorKind::IllegalState { .. }), "{error}");
 }
 
-fn commits_in_the_background(store: &Store) {
+fn async_commits_run_their_callbacks(store: &TestStore) {
     let topic = store.topic_with(&["a", "b"]);
     let (mut consumer, partition) = assigned(store, &topic);
     assert_eq!(values(&mut consumer, 2), ["a", "b"]);
     consumer.commit_async().wait().unwrap();
-    let told = Arc::<Mutex<Vec<_>>>::default();
-    let own = Arc::clone(&told);
+    let callbacks = Arc::<Mutex<Vec<_>>>::default();
+    let own = Arc::clone(&callbacks);
     let offsets = [(partition.clone(), OffsetAndMetadata::new(1))];
     consumer.commit_async_offsets(&offsets).on_complete(move |consumer, offsets, outcome| {
         own.lock().unwrap().push((consumer.assignment().len(), offsets[0].1.offset(), outcome.is_ok()));
     });
     consumer.commit_sync_offsets(&offsets).unwrap();
-    assert_eq!(*told.lock().unwrap(), [(1, 1, true)], "the callback should run during the next synchronous commit");
+    assert_eq!(
+        *callbacks.lock().unwrap(),
+        [(1, 1, true)],
+        "the callback should run during the next synchronous commit"
+    );
     let mut committer = AsyncCommitter::new();
     committer.commit(&mut consumer).unwrap();
     committer.finish(&mut consumer).unwrap();
     assert_eq!(consumer.committed(&[partition]).unwrap()[0].1.as_ref().map(OffsetAndMetadata::offset), Some(2));
 }
 
-fn a_poll_can_be_ended(store: &Store) {
+fn waker_interrupts_a_poll(store: &TestStore) {
     let topic = store.topic(1);
     let (mut consumer, _) = assigned(store, &topic);
     let waker = consumer.waker();
@@ -497,12 +501,12 @@ fn a_poll_can_be_ended(store: &Store) {
             std::thread::sleep(Duration::from_millis(300));
             waker.wake();
         });
-        assert_eq!(*consumer.poll(LONG).unwrap_err().kind(), ErrorKind::Wakeup);
+        assert_eq!(*consumer.poll(TEST_TIMEOUT).unwrap_err().kind(), ErrorKind::Wakeup);
     });
     assert!(consumer.poll(Duration::from_millis(10)).unwrap().is_empty());
 }
 
-fn mistakes_are_told(store: &Store) {
+fn misuse_returns_expected_errors(store: &TestStore) {
     let topic = store.topic(1);
     let again = store.create(&topic, 1).unwrap_err();
     assert!(matches!(again.kind(), ErrorKind::TopicAlreadyExists { .. }), "{again}");
@@ -530,7 +534,7 @@ fn mistakes_are_told(store: &Store) {
     assert_eq!(*groupless.kind(), ErrorKind::InvalidGroupId);
 }
 
-fn policies_say_where_to_begin(store: &Store) {
+fn auto_offset_reset_selects_the_start(store: &TestStore) {
     let topic = store.topic_with(&["a"]);
     let consumer = |policy| {
         let mut consumer = store.consumer(ConsumerConfig::new().auto_offset_reset(policy));
@@ -542,12 +546,12 @@ fn policies_say_where_to_begin(store: &Store) {
     assert!(latest.poll(Duration::from_millis(300)).unwrap().is_empty());
     store.producer().send(ProducerRecord::new(&topic, "b")).unwrap().wait().unwrap();
     assert_eq!(values(&mut latest, 1), ["b"]);
-    let error = consumer(AutoOffsetReset::None).poll(LONG).unwrap_err();
+    let error = consumer(AutoOffsetReset::None).poll(TEST_TIMEOUT).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::NoOffsetForPartition { .. }), "{error}");
-    assert_eq!(values(&mut consumer(AutoOffsetReset::ByDuration(LONG * 10)), 2), ["a", "b"]);
+    assert_eq!(values(&mut consumer(AutoOffsetReset::ByDuration(TEST_TIMEOUT * 10)), 2), ["a", "b"]);
 }
 
-fn lost_positions_are_reset(store: &Store) {
+fn out_of_range_position_is_reset(store: &TestStore) {
     let topic = store.topic_with(&["a", "b"]);
     let (mut consumer, partition) = assigned(store, &topic);
     assert_eq!(values(&mut consumer, 2), ["a", "b"]);
@@ -557,7 +561,7 @@ fn lost_positions_are_reset(store: &Store) {
     let mut consumer = store.consumer(strict);
     consumer.assign(std::slice::from_ref(&partition)).unwrap();
     consumer.seek(&partition, 100).unwrap();
-    let until = Instant::now() + LONG;
+    let until = Instant::now() + TEST_TIMEOUT;
     let error = loop {
         assert!(Instant::now() < until);
         match consumer.poll(Duration::from_secs(1)) {
@@ -568,46 +572,46 @@ fn lost_positions_are_reset(store: &Store) {
     assert!(matches!(error.kind(), ErrorKind::OffsetOutOfRange { requested: 100, log_end: 2, .. }), "{error}");
 }
 
-fn records_have_types(store: &Store) {
+fn typed_records_round_trip(store: &TestStore) {
     let topic = store.topic(1);
     let producer = typed::Producer::<str, str>::new(store.producer(), StringSerializer, StringSerializer);
     producer.send(typed::Record::new(&topic, "two pears").key("alice")).unwrap().wait().unwrap();
     let (consumer, _) = assigned(store, &topic);
     let mut consumer = typed::Consumer::<str, str>::new(consumer, StringDeserializer, StringDeserializer);
-    let records = consumer.poll(LONG).unwrap();
+    let records = consumer.poll(TEST_TIMEOUT).unwrap();
     let found: Vec<_> = records.iter().map(|record| (record.key(), record.value())).collect();
     assert_eq!(found, [(Some("alice"), Some("two pears"))]);
 }
 
-fn tasks_can_wait(store: &Store) {
+fn async_api_works(store: &TestStore) {
     let (topic, producer) = (store.topic(1), store.producer());
     let (mut consumer, _) = assigned(store, &topic);
     pollster::block_on(async {
         assert!(consumer.poll_async(Duration::from_millis(100)).await.unwrap().is_empty());
         let sent = producer.send_async(ProducerRecord::new(&topic, "a")).await.unwrap().await.unwrap();
         assert_eq!(sent.offset, 0);
-        let records = consumer.poll_async(LONG).await.unwrap();
+        let records = consumer.poll_async(TEST_TIMEOUT).await.unwrap();
         assert_eq!(records.iter().map(|record| record.value()).collect::<Vec<_>>(), [Some(&b"a"[..])]);
         consumer.commit_async().await.unwrap();
         consumer.close_async().await.unwrap();
     });
 }
 
-fn transactional(store: &Store, id: &str) -> Producer {
+fn transactional(store: &TestStore, id: &str) -> Producer {
     let producer = store.try_producer(ProducerConfig::new().transactional_id(id)).unwrap();
     assert!(matches!(producer.begin_transaction().unwrap_err().kind(), ErrorKind::IllegalState { .. }));
     producer.init_transactions().unwrap();
     producer
 }
 
-fn reading_committed(store: &Store, topic: &str) -> Consumer {
+fn reading_committed(store: &TestStore, topic: &str) -> Consumer {
     let config = group(topic).isolation_level(IsolationLevel::ReadCommitted).enable_auto_commit(false);
     let mut consumer = store.consumer(config);
     consumer.subscribe(&[topic]).unwrap();
     consumer
 }
 
-fn transactions_are_whole(store: &Store) {
+fn transactions_are_atomic(store: &TestStore) {
     let (input, output) = (store.topic_with(&["a", "b", "c"]), store.topic(1));
     let (producer, mut consumer) = (transactional(store, &input), reading_committed(store, &input));
     let read = [TopicPartition::new(input.as_str(), 0)];
@@ -632,7 +636,7 @@ fn transactions_are_whole(store: &Store) {
     assert_eq!(values(&mut reading_committed(store, &output), 2), ["a", "c"]);
 }
 
-fn zombies_are_fenced(store: &Store) {
+fn zombies_are_fenced(store: &TestStore) {
     let topic = store.topic(1);
     let [zombie, newest] = ["zombie", "newest"].map(|value| {
         let producer = transactional(store, &topic);

@@ -10,8 +10,8 @@ mod store;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use checks::PROMISES;
-use store::Store;
+use checks::CHECKS;
+use store::TestStore;
 use thalweg::Broker;
 use thalweg::kafka::Cluster;
 
@@ -20,27 +20,27 @@ use crate::kafka::Kafka;
 #[test]
 fn embedded_broker_meets_the_client_contract() {
     let dir = tempfile::tempdir().unwrap();
-    keep_all(&Store(Box::new(Broker::open(dir.path()).unwrap())));
+    run_all_checks(&TestStore(Box::new(Broker::open(dir.path()).unwrap())));
 }
 
 #[test]
 fn apache_kafka_meets_the_client_contract() {
     let Some(kafka) = Kafka::start() else { return };
-    keep_all(&Store(Box::new(Cluster::connect(kafka.address()).unwrap())));
+    run_all_checks(&TestStore(Box::new(Cluster::connect(kafka.address()).unwrap())));
 }
 
 #[test]
 fn thalweg_server_meets_the_client_contract() {
     let server = thalweg::testing::server().unwrap();
-    keep_all(&Store(Box::new(Cluster::connect(server.bootstrap_servers()).unwrap())));
+    run_all_checks(&TestStore(Box::new(Cluster::connect(server.bootstrap_servers()).unwrap())));
 }
 
-fn keep_all(store: &Store) {
-    let wanted = std::env::var("PROMISE").unwrap_or_default();
+fn run_all_checks(store: &TestStore) {
+    let filter = std::env::var("PROMISE").unwrap_or_default();
     let mut broken = Vec::new();
-    for (name, keep) in PROMISES.iter().filter(|(name, _)| name.contains(&wanted)) {
+    for (name, check) in CHECKS.iter().filter(|(name, _)| name.contains(&filter)) {
         println!("{name}");
-        if catch_unwind(AssertUnwindSafe(|| keep(store))).is_err() {
+        if catch_unwind(AssertUnwindSafe(|| check(store))).is_err() {
             broken.push(name);
         }
     }

@@ -8,7 +8,7 @@ use thalweg::server::{Server, ServerConfig};
 use thalweg::{Broker, BrokerConfig, Consumer, ConsumerConfig, TopicConfig, TopicPartition};
 
 use super::store::group;
-use crate::kafka::relay::{Lost, Relay};
+use crate::kafka::relay::{DropDirection, Relay};
 
 #[test]
 fn list_topics_uses_defaults_if_describe_configs_is_denied() {
@@ -30,9 +30,9 @@ fn list_topics_uses_defaults_if_describe_configs_is_denied() {
 }
 
 #[track_caller]
-fn poll_until(consumer: &mut Consumer, is_so: impl Fn(&Consumer) -> bool) {
+fn poll_until(consumer: &mut Consumer, condition: impl Fn(&Consumer) -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
-    while !is_so(consumer) {
+    while !condition(consumer) {
         assert!(Instant::now() < until, "timed out waiting for the condition");
         let _ = consumer.poll(Duration::from_millis(20)); // may return a network error
     }
@@ -59,14 +59,14 @@ fn polls_return_while_a_rebalance_waits_for_commits() {
     poll_until(&mut consumer, |consumer| !consumer.assignment().is_empty());
     consumer.position(&partition).unwrap();
 
-    relay.cut(Lost::Requests);
-    let [_stuck, behind] = [0, 0].map(|offset| consumer.commit_async_offsets(&[(partition.clone(), offset.into())]));
+    relay.start_dropping(DropDirection::Requests);
+    let [_stuck, queued] = [0, 0].map(|offset| consumer.commit_async_offsets(&[(partition.clone(), offset.into())]));
     consumer.subscribe(&["other"]).unwrap();
     poll_until(&mut consumer, |consumer| consumer.assignment().is_empty());
-    assert!(behind.try_wait().is_none());
+    assert!(queued.try_wait().is_none());
     // If a poll had blocked until the rebalance's wait timed out, this commit would fail.
-    relay.mend();
-    poll_until(&mut consumer, |_| behind.try_wait().is_some());
-    behind.wait().unwrap();
+    relay.restore();
+    poll_until(&mut consumer, |_| queued.try_wait().is_some());
+    queued.wait().unwrap();
     poll_until(&mut consumer, |consumer| consumer.assignment() == [TopicPartition::new("other", 0)]);
 }

@@ -6,9 +6,9 @@ use thalweg::{
     AutoOffsetReset, Consumer, ConsumerConfig, Producer, ProducerConfig, ProducerRecord, Result, TopicConfig,
 };
 
-pub(crate) struct Store(pub(crate) Box<dyn thalweg::Store>);
+pub(crate) struct TestStore(pub(crate) Box<dyn thalweg::Store>);
 
-impl Store {
+impl TestStore {
     pub(crate) fn try_producer(&self, config: ProducerConfig) -> Result<Producer> {
         self.0.producer(config)
     }

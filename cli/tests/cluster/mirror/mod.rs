@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use thalweg::kafka::{Cluster, Mirror, MirrorConfig};
 use thalweg::{Broker, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use crate::kafka::{Kafka, Seen};
+use crate::kafka::{Kafka, KafkaRecord};
 
 fn mirror(data: &Path, kafka: &str, arguments: &[&str]) -> Command {
     command(data, &[&["--to", kafka], arguments].concat())
@@ -71,12 +71,12 @@ fn kill_until_done(command: impl Fn() -> Command, mut killed: impl FnMut(u32)) -
 fn mirror_scenarios_pass_against_apache_kafka() {
     let Some(kafka) = Kafka::start() else { return };
     std::thread::scope(|scope| {
-        scope.spawn(|| what_the_cluster_refuses_is_told_or_put_aside(&kafka));
-        scope.spawn(|| other_records_are_not_taken_for_those_that_were_handed_over(&kafka));
+        scope.spawn(|| rejected_records_are_reported_or_dead_lettered(&kafka));
+        scope.spawn(|| diverged_or_corrupt_log_is_detected(&kafka));
         scope.spawn(|| a_directory_moves_to_a_cluster_and_back_with_its_groups(&kafka));
-        scope.spawn(|| nothing_is_removed_here_that_is_gone_there(&kafka));
+        scope.spawn(|| local_records_are_kept_if_the_target_topic_was_deleted(&kafka));
     });
-    records_are_handed_over_as_they_are_and_once_whatever_is_killed(&kafka);
+    records_replicate_unchanged_and_once_despite_kills(&kafka);
 
     kafka.kill();
     let dir = tempfile::tempdir().unwrap();
@@ -85,7 +85,7 @@ fn mirror_scenarios_pass_against_apache_kafka() {
     assert!(output.contains("could not") && output.lines().count() == 1, "{output}");
 }
 
-fn records_are_handed_over_as_they_are_and_once_whatever_is_killed(kafka: &Kafka) {
+fn records_replicate_unchanged_and_once_despite_kills(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(data(&dir)).unwrap();
     broker.create_topic("kinds", 1, TopicConfig::new()).unwrap();
@@ -104,7 +104,7 @@ fn records_are_handed_over_as_they_are_and_once_whatever_is_killed(kafka: &Kafka
         let time = [1_766_000_000_000, 1, 2][expected.len()];
         let headers = if value.is_none() { vec![header("h", Some(b"v")), header("h", None)] } else { Vec::new() };
         let bytes = |text: &str| text.as_bytes().to_vec();
-        expected.push(Seen { key: key.map(bytes), value: value.map(bytes), time: Some(time), headers });
+        expected.push(KafkaRecord { key: key.map(bytes), value: value.map(bytes), time: Some(time), headers });
         producer.send(record).unwrap().wait().unwrap();
     }
     broker.create_topic("t", 2, TopicConfig::new()).unwrap();
@@ -118,7 +118,7 @@ fn records_are_handed_over_as_they_are_and_once_whatever_is_killed(kafka: &Kafka
         |kills| {
             if kills % 3 == 0 {
                 kafka.kill();
-                assert!(kafka.again());
+                assert!(kafka.start_process());
             }
         },
     );
@@ -143,7 +143,7 @@ fn records_are_handed_over_as_they_are_and_once_whatever_is_killed(kafka: &Kafka
     assert_all_once(kafka, "m.t", 100_010);
 }
 
-fn what_the_cluster_refuses_is_told_or_put_aside(kafka: &Kafka) {
+fn rejected_records_are_reported_or_dead_lettered(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(data(&dir)).unwrap();
     broker.create_topic("small", 1, TopicConfig::new()).unwrap();
@@ -175,9 +175,9 @@ fn what_the_cluster_refuses_is_told_or_put_aside(kafka: &Kafka) {
     assert_eq!((kafka.records("small", 0).len(), mirror.stats().records_dead_lettered()), (3 + 4999, 2));
     assert_eq!(broker.dead_letters("mirror").unwrap().len(), 2);
 
-    a_record_stays_until_it_is_aside(kafka);
-    records_without_keys_are_put_aside(kafka);
-    records_of_a_wrong_clock_wait(kafka);
+    record_is_kept_until_its_dead_letter_is_written(kafka);
+    keyless_records_for_a_compacted_topic_are_dead_lettered(kafka);
+    records_with_future_timestamps_block_their_partition(kafka);
 
     broker.create_topic("wide", 3, TopicConfig::new()).unwrap();
     kafka.create("wide", 2, &[]);
@@ -195,7 +195,7 @@ fn broker_with(dir: &tempfile::TempDir, topic: &str, count: u32, time: i64) -> B
     broker
 }
 
-fn impatient(kafka: &Kafka) -> MirrorConfig {
+fn fail_fast_config(kafka: &Kafka) -> MirrorConfig {
     MirrorConfig::new(kafka.address())
         .max_attempts(1)
         .retry_timeout(Duration::from_secs(5))
@@ -208,19 +208,19 @@ fn assert_fails_with(mirror: &Mirror, reason: &str) {
     assert!(errors.any(|error| error.contains(reason)), "{:?}", mirror.stats());
 }
 
-fn a_record_stays_until_it_is_aside(kafka: &Kafka) {
+fn record_is_kept_until_its_dead_letter_is_written(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = broker_with(&dir, "tiny", 1, 1);
     kafka.create("tiny", 1, &[("max.message.bytes", "2000")]);
     broker.create_topic("dlq.mirror", 1, TopicConfig::new().max_message_bytes(100)).unwrap();
-    let mirror = broker.mirror(impatient(kafka)).unwrap();
+    let mirror = broker.mirror(fail_fast_config(kafka)).unwrap();
     assert_fails_with(&mirror, "dlq.mirror");
     broker.delete_topic("dlq.mirror").unwrap();
     assert!((0..20).any(|_| mirror.run_once().is_ok()));
     assert_eq!(broker.dead_letters("mirror").unwrap().len(), 1);
 }
 
-fn records_without_keys_are_put_aside(kafka: &Kafka) {
+fn keyless_records_for_a_compacted_topic_are_dead_lettered(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = broker_with(&dir, "keyed", 100, 1);
     kafka.create("keyed", 1, &[("cleanup.policy", "compact")]);
@@ -228,11 +228,11 @@ fn records_without_keys_are_put_aside(kafka: &Kafka) {
     assert_eq!(broker.dead_letters("mirror").unwrap().len(), 100);
 }
 
-fn records_of_a_wrong_clock_wait(kafka: &Kafka) {
+fn records_with_future_timestamps_block_their_partition(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = broker_with(&dir, "early", 8, jiff::Timestamp::now().as_millisecond() + 3_000_000);
     kafka.create("early", 1, &[("message.timestamp.after.max.ms", "1000")]);
-    let mirror = broker.mirror(impatient(kafka)).unwrap();
+    let mirror = broker.mirror(fail_fast_config(kafka)).unwrap();
     assert_fails_with(&mirror, "check the clocks");
     assert_eq!((mirror.stats().records_dead_lettered(), mirror.stats().backlog), (0, 8));
 }
@@ -255,7 +255,7 @@ fn mirror_output(data: &Path, kafka: &str, arguments: &[&str]) -> String {
 }
 
 /// Returns the values that a group has not consumed yet.
-fn left(broker: &Broker, group: &str) -> Vec<u32> {
+fn unread_values(broker: &Broker, group: &str) -> Vec<u32> {
     let mut consumer = broker.consumer(ConsumerConfig::new().group_id(group).enable_auto_commit(false)).unwrap();
     consumer.subscribe(&["t"]).unwrap();
     let mut found = Vec::new();
@@ -280,7 +280,7 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-fn other_records_are_not_taken_for_those_that_were_handed_over(kafka: &Kafka) {
+fn diverged_or_corrupt_log_is_detected(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(data(&dir)).unwrap();
     broker.create_topic("t", 2, TopicConfig::new()).unwrap();
@@ -288,17 +288,17 @@ fn other_records_are_not_taken_for_those_that_were_handed_over(kafka: &Kafka) {
     broker.close().unwrap();
     let older = dir.path().join("older");
     copy_directory(&data(&dir), &older);
-    let hand_over = |data: &Path| mirror(data, &kafka.address(), &["--keep", "--prefix", "o."]).output().unwrap();
+    let run_mirror = |data: &Path| mirror(data, &kafka.address(), &["--keep", "--prefix", "o."]).output().unwrap();
     let broker = Broker::open(data(&dir)).unwrap();
     send(&broker, 1000, 2000);
     broker.close().unwrap();
-    assert!(hand_over(&data(&dir)).status.success());
+    assert!(run_mirror(&data(&dir)).status.success());
     assert_all_once(kafka, "o.t", 2000);
     // The older copy gets new records before the mirror sees it, so that it is longer than the cluster's topic.
     let broker = Broker::open(&older).unwrap();
     send(&broker, 5000, 9000);
     broker.close().unwrap();
-    let output = hand_over(&older);
+    let output = run_mirror(&older);
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(1) && text.contains("older copy"), "{text}");
     assert_all_once(kafka, "o.t", 2000);
@@ -314,7 +314,7 @@ fn other_records_are_not_taken_for_those_that_were_handed_over(kafka: &Kafka) {
     std::fs::write(&log, bytes).unwrap();
     let mut counts = Vec::new();
     for _ in 0..2 {
-        let output = hand_over(&data(&dir));
+        let output = run_mirror(&data(&dir));
         assert_eq!(output.status.code(), Some(3), "{}", String::from_utf8_lossy(&output.stderr));
         counts.push(kafka.records("o.t", 1).len());
     }
@@ -327,9 +327,9 @@ fn a_directory_moves_to_a_cluster_and_back_with_its_groups(kafka: &Kafka) {
     let broker = Broker::open(data(&here)).unwrap();
     broker.create_topic("t", 2, TopicConfig::new()).unwrap();
     send(&broker, 0, 100_000);
-    let places = [(0, 49_000), (1, 49_990)].map(|(number, offset)| (TopicPartition::new("t", number), offset.into()));
-    broker.consumer(ConsumerConfig::new().group_id("g")).unwrap().commit_sync_offsets(&places).unwrap();
-    let mut expected = left(&broker, "g");
+    let offsets = [(0, 49_000), (1, 49_990)].map(|(number, offset)| (TopicPartition::new("t", number), offset.into()));
+    broker.consumer(ConsumerConfig::new().group_id("g")).unwrap().commit_sync_offsets(&offsets).unwrap();
+    let mut expected = unread_values(&broker, "g");
     assert_eq!(expected.len(), 1010);
     broker.close().unwrap();
     assert!(mirror_output(&data(&here), &kafka.address(), &["--topics", "none"]).contains("no topic matches none"));
@@ -344,7 +344,7 @@ fn a_directory_moves_to_a_cluster_and_back_with_its_groups(kafka: &Kafka) {
         let partition = broker.partition(&TopicPartition::new("t", number)).unwrap();
         assert_eq!(partition.log_end().unwrap(), 50_000, "after {kills} kills");
     }
-    let mut found = left(&broker, "g");
+    let mut found = unread_values(&broker, "g");
     found.sort_unstable();
     expected.sort_unstable();
     assert!(found == expected, "{} records instead of {}", found.len(), expected.len());
@@ -356,7 +356,7 @@ fn a_directory_moves_to_a_cluster_and_back_with_its_groups(kafka: &Kafka) {
 }
 
 /// If the target topic is deleted, the local records are the last copy and must not be deleted.
-fn nothing_is_removed_here_that_is_gone_there(kafka: &Kafka) {
+fn local_records_are_kept_if_the_target_topic_was_deleted(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let count = || {
         let broker = Broker::open(data(&dir)).unwrap();
@@ -375,9 +375,9 @@ fn nothing_is_removed_here_that_is_gone_there(kafka: &Kafka) {
     while cluster.topic("g.t").is_ok() {
         std::thread::sleep(Duration::from_millis(50));
     }
-    let refused = mirror(&data(&dir), &kafka.address(), &["--prefix", "g."]).output().unwrap();
-    let text = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && text.contains("the topic was deleted"), "{text}");
+    let output = mirror(&data(&dir), &kafka.address(), &["--prefix", "g."]).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && text.contains("the topic was deleted"), "{text}");
     assert_eq!(count(), 100);
     assert!(mirror(&data(&dir), &kafka.address(), &["--prefix", "g.", "--id", "again"]).status().unwrap().success());
     assert_all_once(kafka, "g.t", 100);

@@ -26,23 +26,23 @@ fn local() -> (TempDir, Broker) {
     local_with(BrokerConfig::new(), TopicConfig::new())
 }
 
-fn first(topic: &str) -> TopicPartition {
+fn first_partition(topic: &str) -> TopicPartition {
     TopicPartition::new(topic, 0)
 }
 
-fn put(broker: &Broker, topic: &str, values: &[&str]) {
+fn send_values(broker: &Broker, topic: &str, values: &[&str]) {
     let records = values.iter().map(|value| ProducerRecord::new(topic, *value));
     broker.producer(ProducerConfig::new()).unwrap().send_all(records).unwrap().wait().unwrap();
 }
 
-fn put_at(broker: &Broker, topic: &str, value: &str, time: i64) {
+fn send_with_timestamp(broker: &Broker, topic: &str, value: &str, time: i64) {
     let record = ProducerRecord::new(topic, value).timestamp(time);
     broker.producer(ProducerConfig::new()).unwrap().send(record).unwrap().wait().unwrap();
 }
 
 /// Returns the committed values in partition 0 of a topic, or nothing if the topic does not exist.
 fn values(broker: &Broker, topic: &str) -> Vec<String> {
-    let Ok(partition) = broker.partition(&first(topic)) else { return Vec::new() };
+    let Ok(partition) = broker.partition(&first_partition(topic)) else { return Vec::new() };
     let options = thalweg::fetch::FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted);
     let (mut offset, mut found) = (partition.log_start().unwrap(), Vec::new());
     while offset < partition.last_stable_offset().unwrap() {
@@ -53,20 +53,20 @@ fn values(broker: &Broker, topic: &str) -> Vec<String> {
     found
 }
 
-fn to(cluster: &TestServer) -> MirrorConfig {
+fn config_for(cluster: &TestServer) -> MirrorConfig {
     MirrorConfig::new(cluster.bootstrap_servers()).max_attempts(1).property("compression.type", "none")
 }
 
-fn once(broker: &Broker, config: MirrorConfig) -> Mirror {
+fn run_mirror_once(broker: &Broker, config: MirrorConfig) -> Mirror {
     let mirror = broker.mirror(config).unwrap();
     mirror.run_once().unwrap();
     mirror
 }
 
 #[track_caller]
-fn eventually(mut is_so: impl FnMut() -> bool) {
+fn eventually(mut condition: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(90);
-    while !is_so() {
+    while !condition() {
         assert!(Instant::now() < until, "timed out waiting for the condition");
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -74,16 +74,16 @@ fn eventually(mut is_so: impl FnMut() -> bool) {
 
 /// Runs a mirror for the duration of `work`, and returns the run's result. `work` gets a function that reports whether
 /// the run has ended.
-fn running(mirror: &Mirror, work: impl FnOnce(&dyn Fn() -> bool)) -> thalweg::Result<()> {
-    struct Stops<'a>(&'a Mirror);
-    impl Drop for Stops<'_> {
+fn with_running_mirror(mirror: &Mirror, work: impl FnOnce(&dyn Fn() -> bool)) -> thalweg::Result<()> {
+    struct StopOnDrop<'a>(&'a Mirror);
+    impl Drop for StopOnDrop<'_> {
         fn drop(&mut self) {
             eprintln!("{:?}", self.0.stats()); // shown if the test fails
             self.0.stop();
         }
     }
     std::thread::scope(|scope| {
-        let (run, stops) = (scope.spawn(|| mirror.run()), Stops(mirror));
+        let (run, stops) = (scope.spawn(|| mirror.run()), StopOnDrop(mirror));
         work(&|| run.is_finished());
         drop(stops);
         run.join().unwrap()
@@ -97,18 +97,18 @@ fn now() -> i64 {
 #[test]
 fn deleted_offsets_count_as_lost_once_unless_they_predate_the_mirror() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
-    let partition = broker.partition(&first("t")).unwrap();
-    put(&broker, "t", &["a", "b", "c"]);
+    let partition = broker.partition(&first_partition("t")).unwrap();
+    send_values(&broker, "t", &["a", "b", "c"]);
     partition.delete_records(2).unwrap();
     assert_eq!(
-        once(&broker, to(&cluster)).stats().lost,
+        run_mirror_once(&broker, config_for(&cluster)).stats().lost,
         0,
         "records deleted before the mirror existed should not count as lost"
     );
-    put(&broker, "t", &["d", "e"]);
+    send_values(&broker, "t", &["d", "e"]);
     partition.delete_records(5).unwrap();
-    assert_eq!(once(&broker, to(&cluster)).stats().lost, 2);
-    assert_eq!(once(&broker, to(&cluster)).stats().lost, 0);
+    assert_eq!(run_mirror_once(&broker, config_for(&cluster)).stats().lost, 2);
+    assert_eq!(run_mirror_once(&broker, config_for(&cluster)).stats().lost, 0);
     assert_eq!(values(cluster.broker(), "t"), ["c"]);
 }
 
@@ -123,20 +123,25 @@ fn only_committed_local_transactions_are_replicated() {
     };
     begin("aborted");
     producer.abort_transaction().unwrap();
-    once(&broker, to(&cluster));
+    run_mirror_once(&broker, config_for(&cluster));
     begin("open");
-    assert_eq!(once(&broker, to(&cluster)).stats().backlog, 1, "run_once should not wait for an open transaction");
+    assert_eq!(
+        run_mirror_once(&broker, config_for(&cluster)).stats().backlog,
+        1,
+        "run_once should not wait for an open transaction"
+    );
     assert!(values(cluster.broker(), "t").is_empty());
     producer.commit_transaction().unwrap();
-    once(&broker, to(&cluster));
+    run_mirror_once(&broker, config_for(&cluster));
     eventually(|| values(cluster.broker(), "t") == ["open"]);
 }
 
 #[test]
 fn run_once_returns_while_the_application_keeps_producing() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
-    let (mirror, producer) = (broker.mirror(to(&cluster)).unwrap(), broker.producer(ProducerConfig::new()).unwrap());
-    put(&broker, "t", &["a"]);
+    let (mirror, producer) =
+        (broker.mirror(config_for(&cluster)).unwrap(), broker.producer(ProducerConfig::new()).unwrap());
+    send_values(&broker, "t", &["a"]);
     std::thread::scope(|scope| {
         let run = scope.spawn(|| mirror.run_once());
         for _ in 0..60_000 {
@@ -159,21 +164,21 @@ fn created_target_topic_inherits_the_local_retention() {
         let settings = cluster.broker().topic(topic).unwrap().config().to_properties();
         settings.into_iter().find(|(key, _)| *key == "retention.ms").unwrap().1
     };
-    once(&broker, to(&cluster).retain_until_mirrored(false).rename(|_| "kept".to_owned()));
-    once(&broker, to(&cluster).id("holds"));
+    run_mirror_once(&broker, config_for(&cluster).retain_until_mirrored(false).rename(|_| "kept".to_owned()));
+    run_mirror_once(&broker, config_for(&cluster).id("holds"));
     assert_eq!([retention("kept"), retention("t")], ["2592000000", "-1"]);
 }
 
 #[test]
 fn mirrors_to_two_clusters_keep_each_others_unreplicated_records() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
-    put(&broker, "t", &["a"]);
-    drop(broker.mirror(to(&other)).unwrap());
+    send_values(&broker, "t", &["a"]);
+    drop(broker.mirror(config_for(&other)).unwrap());
     broker.create_topic("later", 1, TopicConfig::new()).unwrap();
-    put(&broker, "later", &["b"]);
-    once(&broker, to(&one));
+    send_values(&broker, "later", &["b"]);
+    run_mirror_once(&broker, config_for(&one));
     assert_eq!([values(&broker, "t"), values(&broker, "later")], [["a"], ["b"]]);
-    once(&broker, to(&other));
+    run_mirror_once(&broker, config_for(&other));
     eventually(|| values(other.broker(), "t") == ["a"] && values(other.broker(), "later") == ["b"]);
     assert!(values(&broker, "t").is_empty() && values(&broker, "later").is_empty());
 }
@@ -182,14 +187,14 @@ fn mirrors_to_two_clusters_keep_each_others_unreplicated_records() {
 fn mirror_without_topics_retains_records_of_topics_created_later() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
     // The first mirror has never had a topic, and the second loses its only one.
-    let mirrors = ["later", "t"].map(|topic| broker.mirror(to(&other).id(topic).topics(topic)).unwrap());
+    let mirrors = ["later", "t"].map(|topic| broker.mirror(config_for(&other).id(topic).topics(topic)).unwrap());
     broker.delete_topic("t").unwrap();
     for topic in ["later", "t"] {
         broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
-        put(&broker, topic, &["dropped", "a"]);
-        broker.partition(&first(topic)).unwrap().delete_records(1).unwrap();
+        send_values(&broker, topic, &["dropped", "a"]);
+        broker.partition(&first_partition(topic)).unwrap().delete_records(1).unwrap();
     }
-    once(&broker, to(&one));
+    run_mirror_once(&broker, config_for(&one));
     for mirror in mirrors {
         mirror.run_once().unwrap();
         assert_eq!((mirror.stats().records_mirrored(), mirror.stats().lost), (1, 1));
@@ -199,12 +204,12 @@ fn mirror_without_topics_retains_records_of_topics_created_later() {
 #[test]
 fn mirror_retains_records_of_topics_created_after_a_restart() {
     let (one, other, (dir, broker)) = (server().unwrap(), server().unwrap(), local());
-    drop(broker.mirror(to(&other).topics("later")).unwrap());
+    drop(broker.mirror(config_for(&other).topics("later")).unwrap());
     drop(broker);
     let broker = Broker::open_with(dir.path(), BrokerConfig::new().store_reserve_bytes(0)).unwrap();
     broker.create_topic("later", 1, TopicConfig::new()).unwrap();
-    put(&broker, "later", &["a"]);
-    once(&broker, to(&one));
+    send_values(&broker, "later", &["a"]);
+    run_mirror_once(&broker, config_for(&one));
     assert_eq!(values(&broker, "later"), ["a"]);
 }
 
@@ -215,14 +220,14 @@ fn group_of(id: &str, cluster: &TestServer) -> String {
 #[test]
 fn abandoned_mirror_id_retains_records_until_its_group_is_deleted() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
-    put(&broker, "t", &["a"]);
-    let old = once(&broker, to(&other).id("old"));
+    send_values(&broker, "t", &["a"]);
+    let old = run_mirror_once(&broker, config_for(&other).id("old"));
     other.broker().delete_topic("t").unwrap();
-    put(&broker, "t", &["b"]);
+    send_values(&broker, "t", &["b"]);
     let (error, group) = (old.run_once().unwrap_err(), group_of("old", &other));
     assert!(error.to_string().contains(&group), "{error}");
-    once(&broker, to(&one));
-    let new = once(&broker, to(&other).id("new"));
+    run_mirror_once(&broker, config_for(&one));
+    let new = run_mirror_once(&broker, config_for(&other).id("new"));
     eventually(|| values(other.broker(), "t") == ["b"]);
     broker.delete_group(&group).unwrap();
     new.run_once().unwrap();
@@ -232,14 +237,14 @@ fn abandoned_mirror_id_retains_records_until_its_group_is_deleted() {
 #[test]
 fn mirror_without_its_group_counts_losses_from_the_clusters_checkpoint() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
-    put(&broker, "t", &["a"]);
-    once(&broker, to(&cluster).id("m"));
+    send_values(&broker, "t", &["a"]);
+    run_mirror_once(&broker, config_for(&cluster).id("m"));
     broker.delete_group(&group_of("m", &cluster)).unwrap();
-    put(&broker, "t", &["b", "c"]);
-    broker.partition(&first("t")).unwrap().delete_records(3).unwrap();
-    drop(broker.mirror(to(&cluster).id("m")).unwrap()); // commits a guessed position
-    assert_eq!(once(&broker, to(&cluster).id("m")).stats().lost, 2);
-    assert_eq!(once(&broker, to(&cluster).id("m")).stats().lost, 0);
+    send_values(&broker, "t", &["b", "c"]);
+    broker.partition(&first_partition("t")).unwrap().delete_records(3).unwrap();
+    drop(broker.mirror(config_for(&cluster).id("m")).unwrap()); // commits a guessed position
+    assert_eq!(run_mirror_once(&broker, config_for(&cluster).id("m")).stats().lost, 2);
+    assert_eq!(run_mirror_once(&broker, config_for(&cluster).id("m")).stats().lost, 0);
 }
 
 #[test]
@@ -248,33 +253,34 @@ fn position_in_a_deleted_topic_is_not_reused_and_does_not_block_commits() {
     for topic in ["gone", "again"] {
         broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
     }
-    ["t", "gone", "again"].into_iter().for_each(|topic| put(&broker, topic, &["a"]));
-    let mirror = broker.mirror(to(&cluster).id("m")).unwrap();
-    let ended = running(&mirror, |_| {
+    ["t", "gone", "again"].into_iter().for_each(|topic| send_values(&broker, topic, &["a"]));
+    let mirror = broker.mirror(config_for(&cluster).id("m")).unwrap();
+    let ended = with_running_mirror(&mirror, |_| {
         eventually(|| mirror.stats().records_mirrored() == 3);
         ["gone", "again"].into_iter().for_each(|topic| broker.delete_topic(topic).unwrap());
         broker.create_topic("again", 1, TopicConfig::new()).unwrap();
     });
     ended.unwrap();
     let offsets = broker.group(&group_of("m", &cluster)).unwrap().offsets;
-    let place =
-        |topic| offsets.iter().find(|at| at.partition == first(topic))?.committed.as_ref().map(|at| at.offset());
-    assert_eq!(["t", "gone", "again"].map(|topic| place(topic).unwrap_or(0)), [1, 0, 0]);
+    let position = |topic| {
+        offsets.iter().find(|at| at.partition == first_partition(topic))?.committed.as_ref().map(|at| at.offset())
+    };
+    assert_eq!(["t", "gone", "again"].map(|topic| position(topic).unwrap_or(0)), [1, 0, 0]);
 }
 
 #[test]
 fn newer_mirror_fences_an_older_one_with_the_same_id() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
-    let earlier = broker.mirror(to(&cluster)).unwrap();
-    put(&broker, "t", &["a"]);
-    let ended = running(&earlier, |has_ended| {
+    let earlier = broker.mirror(config_for(&cluster)).unwrap();
+    send_values(&broker, "t", &["a"]);
+    let ended = with_running_mirror(&earlier, |has_ended| {
         eventually(|| earlier.stats().records_mirrored() == 1);
-        once(&broker, to(&cluster));
-        put(&broker, "t", &["b"]);
+        run_mirror_once(&broker, config_for(&cluster));
+        send_values(&broker, "t", &["b"]);
         eventually(has_ended);
     });
     assert!(ended.as_ref().is_err_and(|error| error.to_string().contains("another mirror")), "{ended:?}");
-    once(&broker, to(&cluster));
+    run_mirror_once(&broker, config_for(&cluster));
     eventually(|| values(cluster.broker(), "t") == ["a", "b"]);
 }
 
@@ -298,10 +304,10 @@ fn rejected_record_is_dead_lettered_in_a_full_directory_and_can_be_redriven() {
     let (_dir, broker) = local_with(BrokerConfig::new().store_max_bytes(Some(2 << 20)), TopicConfig::new());
     cluster.broker().create_topic("t", 1, TopicConfig::new().max_message_bytes(50_000)).unwrap();
     let large = "y".repeat(60_000);
-    put(&broker, "t", &[&large]);
+    send_values(&broker, "t", &[&large]);
     let count = fill(&broker, 1000);
     assert!(count < 1000);
-    let mirror = once(&broker, to(&cluster));
+    let mirror = run_mirror_once(&broker, config_for(&cluster));
     assert_eq!((mirror.stats().handed_over, mirror.stats().put_aside), (count as u64, 1));
 
     cluster.broker().alter_topic("t", TopicConfig::new()).unwrap();
@@ -316,7 +322,7 @@ fn records_evicted_from_a_full_directory_are_counted_as_lost_in_the_metrics() {
     let config = BrokerConfig::new().store_max_bytes(Some(3 << 20)).store_full_policy(StoreFullPolicy::DropOldest);
     let config = config.metrics_file(true).metrics_interval(Duration::from_millis(100));
     let (dir, broker) = local_with(config, TopicConfig::new().segment_bytes(1 << 20));
-    let mirror = broker.mirror(to(&cluster).id("m")).unwrap();
+    let mirror = broker.mirror(config_for(&cluster).id("m")).unwrap();
     assert_eq!(fill(&broker, 400), 400);
     cluster.broker().create_topic("wide", 1, TopicConfig::new()).unwrap();
     broker.create_topic("wide", 2, TopicConfig::new()).unwrap();
@@ -341,8 +347,8 @@ fn records_evicted_from_a_full_directory_are_counted_as_lost_in_the_metrics() {
 fn record_exceeding_librdkafkas_limits_is_dead_lettered() {
     for (key, value) in [("message.max.bytes", "2000"), ("queue.buffering.max.kbytes", "2")] {
         let (cluster, (_dir, broker)) = (server().unwrap(), local());
-        put(&broker, "t", &["a", &"x".repeat(3000), "b"]);
-        once(&broker, to(&cluster).property(key, value));
+        send_values(&broker, "t", &["a", &"x".repeat(3000), "b"]);
+        run_mirror_once(&broker, config_for(&cluster).property(key, value));
         eventually(|| values(cluster.broker(), "t") == ["a", "b"]);
         assert!(broker.dead_letters("mirror").unwrap()[0].message.contains(key));
     }
@@ -356,10 +362,10 @@ fn future_timestamp_blocks_only_its_partition_and_expired_one_is_dead_lettered()
     cluster.broker().create_topic("t", 1, strict).unwrap();
     broker.create_topic("other", 1, TopicConfig::new()).unwrap();
     for (value, time) in [("ancient", 1), ("a", now()), ("early", now() + 3_000_000), ("b", now())] {
-        put_at(&broker, "t", value, time);
+        send_with_timestamp(&broker, "t", value, time);
     }
-    let mirror = broker.mirror(to(&cluster)).unwrap();
-    let ended = running(&mirror, |_| {
+    let mirror = broker.mirror(config_for(&cluster)).unwrap();
+    let ended = with_running_mirror(&mirror, |_| {
         eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("check the clocks")));
         assert!(
             mirror
@@ -367,7 +373,7 @@ fn future_timestamp_blocks_only_its_partition_and_expired_one_is_dead_lettered()
                 .failure
                 .is_none_or(|error| error.to_string().contains("at offset 2 was rejected for its timestamp (1"))
         );
-        put(&broker, "other", &["c"]);
+        send_values(&broker, "other", &["c"]);
         eventually(|| values(cluster.broker(), "other") == ["c"] && values(cluster.broker(), "t") == ["a"]);
         cluster.broker().alter_topic("t", TopicConfig::new().message_timestamp_after_max(DAY)).unwrap();
         eventually(|| values(cluster.broker(), "t") == ["a", "early", "b"]);
@@ -377,7 +383,7 @@ fn future_timestamp_blocks_only_its_partition_and_expired_one_is_dead_lettered()
 
 /// Starts a cluster on which alice, with the password `right`, may do everything except what the rules in `denied`
 /// forbid.
-fn guarded(files: &Path, denied: &str) -> TestServer {
+fn authenticated_cluster(files: &Path, denied: &str) -> TestServer {
     set_password(files.join("users"), "alice", "right").unwrap();
     let all = ["topic *", "group *", "transactional-id *", "cluster"].map(|what| format!("allow * all {what}\n"));
     std::fs::write(files.join("rules"), all.concat() + denied).unwrap();
@@ -387,45 +393,46 @@ fn guarded(files: &Path, denied: &str) -> TestServer {
 
 /// Runs a mirror with this password and these deny rules, and returns its error. `ends` is whether the error must end
 /// the run.
-fn refusal(denied: &str, password: &str, ends: bool) -> String {
+fn mirror_error(denied: &str, password: &str, ends: bool) -> String {
     let (files, (_dir, broker)) = (tempfile::tempdir().unwrap(), local());
-    let cluster = guarded(files.path(), denied);
-    put(&broker, "t", &["a"]);
+    let cluster = authenticated_cluster(files.path(), denied);
+    send_values(&broker, "t", &["a"]);
     let login = [("security.protocol", "SASL_PLAINTEXT"), ("sasl.mechanism", "PLAIN"), ("sasl.username", "alice")];
-    let config = login.into_iter().fold(to(&cluster), |config, (key, value)| config.property(key, value));
+    let config = login.into_iter().fold(config_for(&cluster), |config, (key, value)| config.property(key, value));
     let mirror = broker.mirror(config.property("sasl.password", password)).unwrap();
-    let ended =
-        running(&mirror, |has_ended| eventually(|| if ends { has_ended() } else { mirror.stats().failure.is_some() }));
+    let ended = with_running_mirror(&mirror, |has_ended| {
+        eventually(|| if ends { has_ended() } else { mirror.stats().failure.is_some() })
+    });
     assert_eq!((ended.is_err(), values(&broker, "t").len()), (ends, 1), "{ended:?}");
     mirror.stats().failure.unwrap().to_string()
 }
 
 #[test]
 fn rejected_credentials_end_the_run() {
-    let text = refusal("", "wrong", true);
+    let text = mirror_error("", "wrong", true);
     assert!(text.contains("SASL authentication error"), "{text}");
 }
 
 #[test]
 fn denied_transactional_id_ends_the_run() {
-    let text = refusal("deny alice all transactional-id *", "right", true);
+    let text = mirror_error("deny alice all transactional-id *", "right", true);
     assert!(text.to_lowercase().contains("transactional id"), "{text}");
 }
 
 #[test]
 fn unreadable_target_settings_stall_the_mirror_instead_of_using_defaults() {
-    let text = refusal("deny alice describe-configs topic t", "right", false);
+    let text = mirror_error("deny alice describe-configs topic t", "right", false);
     assert!(text.contains("settings of topic t"), "{text}");
 }
 
 #[test]
 fn group_translation_fails_if_the_target_has_foreign_records() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
-    put(&broker, "t", &["a", "b", "c"]);
-    broker.alter_group_offsets("g", &[(first("t"), 1.into())]).unwrap();
-    assert_eq!(once(&broker, to(&cluster).groups(true)).stats().groups, 1);
-    put(cluster.broker(), "t", &["foreign record"]);
-    let error = broker.mirror(to(&cluster).groups(true)).unwrap().run_once().unwrap_err();
+    send_values(&broker, "t", &["a", "b", "c"]);
+    broker.alter_group_offsets("g", &[(first_partition("t"), 1.into())]).unwrap();
+    assert_eq!(run_mirror_once(&broker, config_for(&cluster).groups(true)).stats().groups, 1);
+    send_values(cluster.broker(), "t", &["foreign record"]);
+    let error = broker.mirror(config_for(&cluster).groups(true)).unwrap().run_once().unwrap_err();
     assert!(error.to_string().contains("differ on the two sides"), "{error}");
     assert_eq!(cluster.broker().group("g").unwrap().offsets[0].committed.as_ref().unwrap().offset(), 1);
 }
@@ -446,8 +453,8 @@ fn inbound_mirror_copies_a_quiet_topic_under_load_and_fails_if_it_is_recreated()
         there.create_topic(topic, 1, TopicConfig::new()).unwrap();
     }
     let (_dir, broker, mirror) = copy_from(&cluster);
-    let ended = running(&mirror, |has_ended| {
-        put(there, "quiet", &["a", "b"]);
+    let ended = with_running_mirror(&mirror, |has_ended| {
+        send_values(there, "quiet", &["a", "b"]);
         let (producer, until) =
             (there.producer(ProducerConfig::new()).unwrap(), Instant::now() + Duration::from_secs(90));
         while values(&broker, "quiet") != ["a", "b"] {
@@ -457,7 +464,7 @@ fn inbound_mirror_copies_a_quiet_topic_under_load_and_fails_if_it_is_recreated()
         }
         there.delete_topic("quiet").unwrap();
         there.create_topic("quiet", 1, TopicConfig::new()).unwrap();
-        put(there, "quiet", &["c"]);
+        send_values(there, "quiet", &["c"]);
         eventually(has_ended);
     });
     assert!(ended.as_ref().is_err_and(|error| error.to_string().contains("deleted and recreated")), "{ended:?}");
@@ -470,10 +477,10 @@ fn inbound_mirror_reports_its_backlog_and_counts_deleted_offsets_once() {
     let there = cluster.broker();
     there.create_topic("t", 1, TopicConfig::new()).unwrap();
     let (_dir, broker, mirror) = copy_from(&cluster);
-    put(there, "t", &["a"]);
+    send_values(there, "t", &["a"]);
     mirror.run_once().unwrap();
-    put(there, "t", &["b", "c"]);
-    there.partition(&first("t")).unwrap().delete_records(3).unwrap();
+    send_values(there, "t", &["b", "c"]);
+    there.partition(&first_partition("t")).unwrap().delete_records(3).unwrap();
     for _ in 0..2 {
         mirror.run_once().unwrap();
         assert_eq!((mirror.stats().lost, mirror.stats().backlog), (2, 0));
@@ -484,7 +491,7 @@ fn inbound_mirror_reports_its_backlog_and_counts_deleted_offsets_once() {
     );
     // Make the copy reject all records, so that they stay in the backlog.
     broker.alter_topic("t", TopicConfig::new().max_message_bytes(1)).unwrap();
-    put(there, "t", &["d", "e", "f"]);
+    send_values(there, "t", &["d", "e", "f"]);
     assert!(matches!(mirror.run_once().unwrap_err().kind(), ErrorKind::RecordTooLarge { .. }));
     assert_eq!(mirror.stats().backlog, 3);
 }
@@ -502,10 +509,11 @@ fn header_with_a_non_utf8_name_is_copied_lossily() {
     let crc = !checked.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step));
     let len = (checked.len() as i32 + 9).to_be_bytes();
     let batch = [&[0; 8][..], &len, &[0, 0, 0, 0, 2], &crc.to_be_bytes(), &checked].concat();
-    cluster.broker().partition(&first("t")).unwrap().append_batch(&batch, Acks::Leader).unwrap();
+    cluster.broker().partition(&first_partition("t")).unwrap().append_batch(&batch, Acks::Leader).unwrap();
     let (_dir, broker, mirror) = copy_from(&cluster);
     mirror.run_once().unwrap();
-    let fetched = broker.partition(&first("t")).unwrap().fetch(0, &thalweg::fetch::FetchOptions::new()).unwrap();
+    let fetched =
+        broker.partition(&first_partition("t")).unwrap().fetch(0, &thalweg::fetch::FetchOptions::new()).unwrap();
     let records = fetched.decode(true).unwrap();
     let header = records.iter().next().unwrap().headers().next().unwrap();
     assert_eq!((&*header.key(), header.value()), ("\u{fffd}", Some(&b"w"[..])));
@@ -515,21 +523,21 @@ fn header_with_a_non_utf8_name_is_copied_lossily() {
 fn mirror_fenced_in_the_middle_of_a_transaction_ends() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     cluster.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
-    let partition = cluster.broker().partition(&first("t")).unwrap();
+    let partition = cluster.broker().partition(&first_partition("t")).unwrap();
     let other = cluster.broker().producer(ProducerConfig::new().transactional_id("thalweg-mirror-m")).unwrap();
-    put(&broker, "t", &["a"; 5000]);
+    send_values(&broker, "t", &["a"; 5000]);
     // With one record per request, the first records open the transaction and later ones hit the fence.
-    let mirror = broker.mirror(to(&cluster).id("m").property("batch.num.messages", "1")).unwrap();
-    let ended = running(&mirror, |has_ended| {
+    let mirror = broker.mirror(config_for(&cluster).id("m").property("batch.num.messages", "1")).unwrap();
+    let ended = with_running_mirror(&mirror, |has_ended| {
         eventually(|| 0 < partition.log_end().unwrap());
         other.init_transactions().unwrap();
-        put(&broker, "t", &["b"]);
+        send_values(&broker, "t", &["b"]);
         eventually(|| has_ended() || mirror.stats().failure.is_some());
     });
     assert!(ended.as_ref().is_err_and(|error| error.to_string().contains("another mirror")), "{ended:?}");
 }
 
-fn place_of(broker: &Broker, group: &str) -> i64 {
+fn committed_offset(broker: &Broker, group: &str) -> i64 {
     broker.group(group).unwrap().offsets[0].committed.as_ref().unwrap().offset()
 }
 
@@ -537,27 +545,29 @@ fn place_of(broker: &Broker, group: &str) -> i64 {
 fn group_translation_skips_groups_that_are_ahead_on_the_target() {
     let (cluster, (_dir, broker), (_other, copy)) = (server().unwrap(), local(), local());
     let there = cluster.broker();
-    let set = |broker: &Broker, group, at: i64| broker.alter_group_offsets(group, &[(first("t"), at.into())]).unwrap();
-    put(&broker, "t", &["a", "b", "c"]);
+    let set = |broker: &Broker, group, at: i64| {
+        broker.alter_group_offsets(group, &[(first_partition("t"), at.into())]).unwrap()
+    };
+    send_values(&broker, "t", &["a", "b", "c"]);
     ["ahead", "behind"].into_iter().for_each(|group| set(&broker, group, 1));
     let from = || MirrorConfig::from_cluster(cluster.bootstrap_servers()).groups(true);
-    once(&broker, to(&cluster).groups(true));
-    once(&copy, from());
+    run_mirror_once(&broker, config_for(&cluster).groups(true));
+    run_mirror_once(&copy, from());
     set(there, "ahead", 2);
     set(&broker, "behind", 3);
     set(&copy, "ahead", 3);
-    for (target, stats, places) in [
-        (there, once(&broker, to(&cluster).groups(true)).stats(), [2, 4]),
-        (&copy, once(&copy, from()).stats(), [3, 3]),
+    for (target, stats, offsets) in [
+        (there, run_mirror_once(&broker, config_for(&cluster).groups(true)).stats(), [2, 4]),
+        (&copy, run_mirror_once(&copy, from()).stats(), [3, 3]),
     ] {
         assert_eq!((stats.groups, stats.groups_ahead), (1, vec!["ahead".to_owned()]));
-        assert_eq!(["ahead", "behind"].map(|group| place_of(target, group)), places);
+        assert_eq!(["ahead", "behind"].map(|group| committed_offset(target, group)), offsets);
     }
     // A group is also not moved past records that were written directly to the target.
     broker.delete_group("ahead").unwrap();
-    put(there, "t", &["new"]);
-    assert_eq!(once(&broker, to(&cluster).groups(true)).stats().groups_ahead, ["behind"]);
-    assert_eq!(place_of(there, "behind"), 4);
+    send_values(there, "t", &["new"]);
+    assert_eq!(run_mirror_once(&broker, config_for(&cluster).groups(true)).stats().groups_ahead, ["behind"]);
+    assert_eq!(committed_offset(there, "behind"), 4);
 }
 
 #[test]
@@ -566,14 +576,14 @@ fn copied_topic_can_be_mirrored_elsewhere_but_not_back_to_its_source() {
     let there = cluster.broker();
     for (topic, records) in [("t", ["a", "b"]), ("other", ["x", "y"])] {
         there.create_topic(topic, 1, TopicConfig::new()).unwrap();
-        put(there, topic, &records);
+        send_values(there, topic, &records);
     }
     let (_dir, broker, mirror) = copy_from(&cluster);
     mirror.run_once().unwrap();
-    put(&broker, "t", &["c"]);
-    let error = broker.mirror(to(&cluster).topics("t")).unwrap().run_once().unwrap_err();
+    send_values(&broker, "t", &["c"]);
+    let error = broker.mirror(config_for(&cluster).topics("t")).unwrap().run_once().unwrap_err();
     assert!(error.to_string().contains("is a copy of topic t"), "{error}");
-    once(&broker, to(&cluster).topics("t").rename(|_| "other".to_owned()));
+    run_mirror_once(&broker, config_for(&cluster).topics("t").rename(|_| "other".to_owned()));
     eventually(|| values(there, "other") == ["x", "y", "a", "b", "c"]);
     assert_eq!(values(there, "t"), ["a", "b"]);
 }
@@ -589,10 +599,10 @@ fn command(dir: &TempDir, arguments: &[&str]) -> (i32, String, String) {
 fn command_reports_retention_changes_and_reverts_them_if_it_cannot_connect() {
     let (files, (dir, broker)) =
         (tempfile::tempdir().unwrap(), local_with(BrokerConfig::new(), TopicConfig::new().retention(Some(DAY))));
-    let (closed, cluster) = (guarded(files.path(), ""), server().unwrap());
+    let (closed, cluster) = (authenticated_cluster(files.path(), ""), server().unwrap());
     cluster.broker().create_topic("t", 1, TopicConfig::new().max_message_bytes(2000)).unwrap();
-    put(&broker, "t", &["a", &"x".repeat(3000)]);
-    broker.alter_group_offsets("slow", &[(first("t"), 0.into())]).unwrap();
+    send_values(&broker, "t", &["a", &"x".repeat(3000)]);
+    broker.alter_group_offsets("slow", &[(first_partition("t"), 0.into())]).unwrap();
     broker.close().unwrap();
     let (code, _, errors) = command(&dir, &["--to", &closed.bootstrap_servers(), "--patience", "1s"]);
     assert!(code == 1 && errors.contains("are unchanged") && errors.contains("security.protocol"), "{errors}");
@@ -623,7 +633,7 @@ fn corrupt_cluster() -> (thalweg::server::Server, Broker, TempDir) {
     let (dir, broker) = local();
     broker.create_topic("u", 1, TopicConfig::new()).unwrap();
     for (topic, value) in [("t", "before"), ("t", "corrupt"), ("t", "after"), ("u", "other")] {
-        put(&broker, topic, &[value]);
+        send_values(&broker, topic, &[value]);
     }
     broker.close().unwrap();
     let segment = dir.path().join("t-0/00000000000000000000.log");
@@ -638,7 +648,7 @@ fn corrupt_cluster() -> (thalweg::server::Server, Broker, TempDir) {
 #[track_caller]
 fn assert_second_batch_is_corrupt(error: &thalweg::Error) {
     assert!(matches!(error.kind(), ErrorKind::CorruptRecord { offset: 1, .. }), "{error}");
-    assert_eq!(error.partition(), Some(&first("t")));
+    assert_eq!(error.partition(), Some(&first_partition("t")));
 }
 
 #[test]
@@ -648,9 +658,12 @@ fn a_corrupt_batch_of_the_cluster_is_reported_and_stops_only_its_partition() {
     let mirror = broker.mirror(MirrorConfig::from_cluster(cluster.0.local_addr().to_string())).unwrap();
     assert_second_batch_is_corrupt(&mirror.run_once().unwrap_err());
     assert_eq!([values(&broker, "t"), values(&broker, "u")], [["before"], ["other"]]);
-    put(&cluster.1, "u", &["more"]);
+    send_values(&cluster.1, "u", &["more"]);
     let mirror = broker.mirror(MirrorConfig::from_cluster(cluster.0.local_addr().to_string())).unwrap();
-    running(&mirror, |_| eventually(|| values(&broker, "u").len() == 2 && mirror.stats().failure.is_some())).unwrap();
+    with_running_mirror(&mirror, |_| {
+        eventually(|| values(&broker, "u").len() == 2 && mirror.stats().failure.is_some())
+    })
+    .unwrap();
     assert_eq!(values(&broker, "t"), ["before"]);
 }
 
@@ -659,8 +672,8 @@ fn a_consumer_of_a_cluster_reports_a_corrupt_batch_until_it_seeks_past_it() {
     let server = corrupt_cluster();
     let cluster = thalweg::kafka::Cluster::connect(server.0.local_addr().to_string()).unwrap();
     let mut consumer = cluster.consumer(thalweg::ConsumerConfig::new()).unwrap();
-    consumer.assign(&[first("t")]).unwrap();
-    consumer.seek(&first("t"), 0).unwrap();
+    consumer.assign(&[first_partition("t")]).unwrap();
+    consumer.seek(&first_partition("t"), 0).unwrap();
     let (mut offsets, mut errors) = (Vec::new(), 0);
     eventually(|| {
         match consumer.poll(Duration::from_millis(100)) {
@@ -669,7 +682,7 @@ fn a_consumer_of_a_cluster_reports_a_corrupt_batch_until_it_seeks_past_it() {
                 assert_second_batch_is_corrupt(&error);
                 errors += 1;
                 if errors == 2 {
-                    consumer.seek(&first("t"), 2).unwrap();
+                    consumer.seek(&first_partition("t"), 2).unwrap();
                 }
             }
         }

@@ -7,27 +7,32 @@ use crate::topic::{Partition, Topics};
 use crate::types::TopicPartition;
 
 /// Offsets to commit, with the partitions that they were read from, if they are the consumer's own positions.
-pub(crate) struct Offsets {
+pub(crate) struct CommitOffsets {
     offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
-    read: Vec<Arc<Partition>>,
+    partitions: Vec<Arc<Partition>>,
     /// Whether the commit is allowed during a rebalance. That holds for commits by the consumer itself or its listener,
     /// which cover only partitions that it still owns. Other commits fail and must poll first, as in Kafka.
-    is_kept: bool,
+    is_allowed_in_rebalance: bool,
     /// The error for the first offset that was left out because its topic is gone.
     left_out: Option<Error>,
 }
 
-impl Offsets {
+impl CommitOffsets {
     /// Wraps offsets that the application passed explicitly.
-    pub(crate) fn given(offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Self {
-        Offsets { offsets: offsets.to_vec(), read: Vec::new(), is_kept: false, left_out: None }
+    pub(crate) fn explicit(offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Self {
+        CommitOffsets {
+            offsets: offsets.to_vec(),
+            partitions: Vec::new(),
+            is_allowed_in_rebalance: false,
+            left_out: None,
+        }
     }
 
     /// Wraps the consumer's current positions.
-    pub(crate) fn consumed(positions: Vec<(Arc<Partition>, OffsetAndMetadata)>, is_kept: bool) -> Self {
-        let (offsets, read) =
+    pub(crate) fn consumed(positions: Vec<(Arc<Partition>, OffsetAndMetadata)>, is_allowed_in_rebalance: bool) -> Self {
+        let (offsets, partitions) =
             positions.into_iter().map(|(partition, offset)| ((partition.name().clone(), offset), partition)).unzip();
-        Offsets { offsets, read, is_kept, left_out: None }
+        CommitOffsets { offsets, partitions, is_allowed_in_rebalance, left_out: None }
     }
 
     pub(crate) fn list(&self) -> &[(TopicPartition, OffsetAndMetadata)] {
@@ -39,54 +44,58 @@ impl Offsets {
     }
 
     /// Returns the partitions that the offsets were read from. The slice is empty for explicit offsets.
-    pub(crate) fn read(&self) -> &[Arc<Partition>] {
-        &self.read
+    pub(crate) fn partitions(&self) -> &[Arc<Partition>] {
+        &self.partitions
     }
 
-    pub(crate) fn is_kept(&self) -> bool {
-        self.is_kept
+    pub(crate) fn is_allowed_in_rebalance(&self) -> bool {
+        self.is_allowed_in_rebalance
     }
 
     /// Marks the commit as automatic, and leaves out deleted topics. They would otherwise fail the commit, and there
     /// may be no further poll to remove them.
-    pub(crate) fn kept(self) -> Self {
-        Offsets { is_kept: true, ..self.only(|partition| partition.check_exists().is_ok()) }
+    pub(crate) fn for_auto_commit(self) -> Self {
+        CommitOffsets { is_allowed_in_rebalance: true, ..self.filter(|partition| partition.check_exists().is_ok()) }
     }
 
     /// Marks the commit as that of a rebalance listener, which the group accepts during a rebalance.
     pub(crate) fn for_listener(self) -> Self {
-        Offsets { is_kept: true, ..self }
+        CommitOffsets { is_allowed_in_rebalance: true, ..self }
     }
 
-    /// Leaves out the offsets of topics that were deleted or recreated, so that they cannot fail the others. `named` is the
-    /// [list](Offsets::list) with the topic ids that the consumer knows. Returns whether anything was left out.
-    pub(crate) fn leave_out_deleted(&mut self, topics: &Topics, named: &[(TopicPartition, OffsetAndMetadata)]) -> bool {
-        let mut exists = Vec::with_capacity(named.len());
-        for (index, (name, offset)) in named.iter().enumerate() {
+    /// Leaves out the offsets of topics that were deleted or recreated, so that they cannot fail the others. `with_topic_ids` is the
+    /// [list](CommitOffsets::list) with the topic ids that the consumer knows. Returns whether anything was left out.
+    pub(crate) fn leave_out_deleted(
+        &mut self,
+        topics: &Topics,
+        with_topic_ids: &[(TopicPartition, OffsetAndMetadata)],
+    ) -> bool {
+        let mut exists = Vec::with_capacity(with_topic_ids.len());
+        for (index, (name, offset)) in with_topic_ids.iter().enumerate() {
             let checked = topics.get(name.topic()).and_then(|topic| {
                 // An out-of-range partition number in an existing topic is an invalid argument, not a deletion, unless
                 // the consumer has read that partition.
                 offset.check_topic(name, topic.id())?;
-                self.read.get(index).map_or(Ok(()), |partition| partition.check_exists())
+                self.partitions.get(index).map_or(Ok(()), |partition| partition.check_exists())
             });
             exists.push(checked.is_ok());
             self.left_out = self.left_out.take().or(checked.err());
         }
         let (mut of_offsets, mut of_read) = (exists.iter(), exists.iter());
         self.offsets.retain(|_| of_offsets.next() == Some(&true));
-        self.read.retain(|_| of_read.next() == Some(&true));
+        self.partitions.retain(|_| of_read.next() == Some(&true));
         exists.contains(&false)
     }
 
-    /// Returns the error that reports offsets that were [left out](Offsets::leave_out_deleted).
+    /// Returns the error that reports offsets that were [left out](CommitOffsets::leave_out_deleted).
     pub(crate) fn check_complete(&self) -> Result<()> {
         self.left_out.clone().map_or(Ok(()), Err)
     }
 
     /// Keeps only the offsets of the partitions that match the predicate.
-    pub(crate) fn only(self, is_wanted: impl Fn(&Partition) -> bool) -> Self {
-        let wanted = self.offsets.into_iter().zip(self.read).filter(|(_, partition)| is_wanted(partition));
-        let (offsets, read) = wanted.unzip();
-        Offsets { offsets, read, ..self }
+    pub(crate) fn filter(self, is_wanted: impl Fn(&Partition) -> bool) -> Self {
+        let wanted = self.offsets.into_iter().zip(self.partitions).filter(|(_, partition)| is_wanted(partition));
+        let (offsets, partitions) = wanted.unzip();
+        CommitOffsets { offsets, partitions, ..self }
     }
 }

@@ -5,25 +5,25 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::broker::Engine;
-use crate::consumer::local::context::Setup;
-use crate::consumer::local::waiting::Waiting;
+use crate::consumer::local::context::ConsumerContext;
+use crate::consumer::local::waiting::PollWaitState;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Arc;
 use crate::wait::Waiter;
 
 /// The retry schedule of one commit: exponential backoff from `retry.backoff.ms`, until a timeout.
 #[derive(Debug)]
-pub(crate) struct Retries {
+pub(crate) struct CommitRetries {
     backoff: Duration,
     backoff_max: Duration,
     until: Option<Instant>,
 }
 
-impl Retries {
+impl CommitRetries {
     /// Creates the schedule for a commit that starts now and may take `timeout`.
-    pub(in crate::consumer::local) fn new(setup: &Setup, timeout: Duration) -> Self {
-        let (backoff, backoff_max) = setup.config().get_retry_backoff();
-        Retries { backoff, backoff_max, until: setup.now().checked_add(timeout) }
+    pub(in crate::consumer::local) fn new(context: &ConsumerContext, timeout: Duration) -> Self {
+        let (backoff, backoff_max) = context.config().get_retry_backoff();
+        CommitRetries { backoff, backoff_max, until: context.now().checked_add(timeout) }
     }
 
     /// Blocks until the next retry is due. Returns `false` if `error` must not be retried, or if a wake-up arrives. The
@@ -31,12 +31,12 @@ impl Retries {
     pub(in crate::consumer::local) fn wait(
         &mut self,
         engine: &Engine,
-        waiting: &mut Waiting,
+        waiting: &mut PollWaitState,
         is_wakeable: bool,
         error: &Error,
     ) -> bool {
         let Some(next) = self.next(error, engine.clock.instant()) else { return false };
-        waiting.forget(); // the loop below would consume the watch's wake-ups
+        waiting.clear_watch(); // the loop below would consume the watch's wake-ups
         while engine.clock.instant() < next {
             waiting.waiter().wait_until(Some(next));
             if is_wakeable && waiting.waiter().take_interruption() {
@@ -49,7 +49,7 @@ impl Retries {
 
     /// Waits asynchronously until the next retry is due, ignoring wake-ups. Returns `false` if `error` must not be
     /// retried.
-    pub(crate) async fn wait_as_task(&mut self, engine: &Engine, error: &Error) -> bool {
+    pub(crate) async fn wait_async(&mut self, engine: &Engine, error: &Error) -> bool {
         let Some(next) = self.next(error, engine.clock.instant()) else { return false };
         let waiter = Arc::<Waiter>::default();
         let _ticket = engine.deadlines.add(next, &waiter);
@@ -64,9 +64,9 @@ impl Retries {
     ///
     /// Only disk errors are retried. Rejections by the group and missing partitions are left to the application.
     fn next(&mut self, error: &Error, now: Instant) -> Option<Instant> {
-        let is_of_disk =
+        let is_disk_error =
             matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
-        if !is_of_disk || !error.is_retriable() || self.until.is_some_and(|until| until <= now) {
+        if !is_disk_error || !error.is_retriable() || self.until.is_some_and(|until| until <= now) {
             return None;
         }
         let next = now.checked_add(self.backoff)?;

@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::LocalConsumer;
 use crate::client::OffsetAndMetadata;
 use crate::consumer::commit_ack::CommitAck;
-use crate::consumer::group_errors::{Why, commit_failed};
-use crate::consumer::local::commits::{Offsets, Retries};
-use crate::consumer::notify::Tells;
+use crate::consumer::group_errors::{CommitFailureCause, commit_failed};
+use crate::consumer::local::commits::{CommitOffsets, CommitRetries};
+use crate::consumer::notify::NotifyApplication;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::Refusal;
+use crate::group::GroupError;
 use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
 
@@ -22,51 +22,51 @@ impl LocalConsumer {
 
     pub(crate) fn commit_sync(&mut self) -> Result<()> {
         let consumed = self.consumed();
-        self.commit_unless_woken(consumed)
+        self.commit_interruptibly(consumed)
     }
 
     pub(crate) fn commit_sync_offsets(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
-        self.commit_unless_woken(Offsets::given(offsets))
+        self.commit_interruptibly(CommitOffsets::explicit(offsets))
     }
 
     pub(crate) fn commit_async(&mut self) -> CommitAck {
         let consumed = self.consumed();
-        self.commit_and_go_on(consumed)
+        self.start_async_commit(consumed)
     }
 
     pub(crate) fn commit_async_offsets(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> CommitAck {
-        self.commit_and_go_on(Offsets::given(offsets))
+        self.start_async_commit(CommitOffsets::explicit(offsets))
     }
 
     /// Commits the current positions for a rebalance listener, and waits.
     pub(crate) fn commit_uninterruptibly(&mut self) -> Result<()> {
         let consumed = self.consumed().for_listener();
-        self.commit_and_wait(consumed, self.setup.config().get_default_api_timeout())
+        self.commit_and_wait(consumed, self.context.config().get_default_api_timeout())
     }
 
     /// Commits and waits. If a wake-up is pending, starts the commit without waiting and returns `Wakeup`. Automatic
     /// commits must not use this, because they must neither fail on a wake-up nor consume it.
-    fn commit_unless_woken(&mut self, offsets: Offsets) -> Result<()> {
+    fn commit_interruptibly(&mut self, offsets: CommitOffsets) -> Result<()> {
         if let Err(woken) = self.check_wakeup() {
             // If the commit fails, the caller gets that error instead, so restore the wake-up for the next call.
-            self.begin_commit(offsets).inspect_err(|_| self.waiting.waiter().interrupt())?;
+            self.try_start_commit(offsets).inspect_err(|_| self.waiting.waiter().interrupt())?;
             return Err(woken);
         }
-        let began = self.setup.now();
-        let committed = self.commit_and_wait(offsets, self.setup.config().get_default_api_timeout());
-        self.counters.group.note_commit_sync(self.setup.now().saturating_duration_since(began));
+        let started = self.context.now();
+        let committed = self.commit_and_wait(offsets, self.context.config().get_default_api_timeout());
+        self.counters.group.record_commit_sync(self.context.now().saturating_duration_since(started));
         committed
     }
 
-    fn commit_and_go_on(&mut self, mut offsets: Offsets) -> CommitAck {
-        self.tell_commits();
+    fn start_async_commit(&mut self, mut offsets: CommitOffsets) -> CommitAck {
+        self.report_commits();
         let sent = self.membership.check_not_fenced().and_then(|()| self.send(&mut offsets, false));
-        self.commits.keep(offsets, sent)
+        self.commits.track(offsets, sent)
     }
 
     /// Returns the error for a commit of partitions that were lost.
     pub(crate) fn partitions_lost_error(&self) -> Error {
-        commit_failed(self.setup.group_name().to_owned(), Why::Lost)
+        commit_failed(self.context.group_name().to_owned(), CommitFailureCause::Lost)
     }
 }
 
@@ -74,18 +74,16 @@ impl LocalConsumer {
 impl LocalConsumer {
     /// Commits the records that earlier polls returned, if an automatic commit is due.
     pub(super) fn auto_commit_if_due(&mut self) {
-        let Some(now) = self.commits.due_now(&self.setup) else { return };
-        let mut offsets = self.consumed().kept();
+        let Some(now) = self.commits.due_now(&self.context) else { return };
+        let mut offsets = self.consumed().for_auto_commit();
         let has_failed = !offsets.list().is_empty()
-            && self.send(&mut offsets, false).map(|recorded| self.commits.keep(offsets, Ok(recorded))).is_err_and(
-                |error| {
-                    tracing::warn!("an automatic commit failed: {error}");
-                    // Also retry while joining, because the group can reach its next generation before its members
-                    // know.
-                    error.is_retriable() || self.membership.is_joining()
-                },
-            );
-        self.commits.note_tried(&self.setup, now, has_failed);
+            && self.send(&mut offsets, false).map(|write| self.commits.track(offsets, Ok(write))).is_err_and(|error| {
+                tracing::warn!("an automatic commit failed: {error}");
+                // Also retry while joining, because the group can reach its next generation before its members
+                // know.
+                error.is_retriable() || self.membership.is_joining()
+            });
+        self.commits.on_auto_commit_attempt(&self.context, now, has_failed);
     }
 
     /// Starts an automatic commit before a manual assignment replaces the partitions. The removed partitions would
@@ -95,7 +93,7 @@ impl LocalConsumer {
             return;
         }
         let committed = self.auto_commit_async();
-        self.commits.note_committed(committed.is_err()); // matters for the partitions that stay assigned
+        self.commits.on_commit_result(committed.is_err()); // matters for the partitions that stay assigned
         if let Err(error) = committed {
             tracing::warn!("the automatic commit before assigning other partitions failed: {error}");
         }
@@ -112,98 +110,98 @@ impl LocalConsumer {
     /// Commits the current positions if automatic commits are on, retrying for up to `timeout`. The commit is durable
     /// on success.
     pub(super) fn commit_all(&mut self, timeout: Duration) -> Result<()> {
-        if !self.commits.has_to_commit(&self.setup) {
+        if !self.commits.should_auto_commit(&self.context) {
             return Ok(());
         }
-        let kept = self.consumed().kept();
-        self.commit_and_wait(kept, timeout)
+        let offsets = self.consumed().for_auto_commit();
+        self.commit_and_wait(offsets, timeout)
     }
 
     /// Starts a commit of the current positions if automatic commits are on, without waiting for it.
     pub(super) fn auto_commit_async(&mut self) -> Result<Option<CommitAck>> {
-        if !self.commits.has_to_commit(&self.setup) {
+        if !self.commits.should_auto_commit(&self.context) {
             return Ok(None);
         }
-        let kept = self.consumed().kept();
-        self.begin_commit(kept).map(Some)
+        let offsets = self.consumed().for_auto_commit();
+        self.try_start_commit(offsets).map(Some)
     }
 }
 
 /// Sending commits to the coordinator.
 impl LocalConsumer {
-    fn consumed(&mut self) -> Offsets {
-        self.commits.consumed(&self.setup, &self.subscription, &mut self.positions)
+    fn consumed(&mut self) -> CommitOffsets {
+        self.commits.consumed(&self.context, &self.subscription, &mut self.positions)
     }
 
     /// Commits and waits, retrying for up to `timeout`. Retrying is safe, because no newer commit can be sent while the
     /// caller blocks.
-    fn commit_and_wait(&mut self, mut offsets: Offsets, timeout: Duration) -> Result<()> {
+    fn commit_and_wait(&mut self, mut offsets: CommitOffsets, timeout: Duration) -> Result<()> {
         self.membership.check_not_fenced()?;
-        let mut retries = Retries::new(&self.setup, timeout);
+        let mut retries = CommitRetries::new(&self.context, timeout);
         let committed = loop {
             let committed = match self.send(&mut offsets, true) {
-                Ok(Some(recorded)) => recorded.wait(),
+                Ok(Some(write)) => write.wait(),
                 Ok(None) => {
                     self.await_commits();
                     return offsets.check_complete();
                 }
                 Err(error) => Err(error),
             };
-            let is_wakeable = !self.commits.is_closing() && !*self.callbacks.is_telling();
+            let is_wakeable = !self.commits.is_closing() && !*self.callbacks.is_in_callback();
             match committed {
-                Err(error) if retries.wait(self.setup.engine(), &mut self.waiting, is_wakeable, &error) => {}
+                Err(error) if retries.wait(self.context.engine(), &mut self.waiting, is_wakeable, &error) => {}
                 committed => break committed,
             }
         };
-        self.tell_commits(); // earlier commits are now durable too
+        self.report_commits(); // earlier commits are now durable too
         committed?;
         self.callbacks.interceptors().on_commit(offsets.list());
         offsets.check_complete()
     }
 
     /// Sends a commit that [`close`](crate::Consumer::close) waits for.
-    fn begin_commit(&mut self, mut offsets: Offsets) -> Result<CommitAck> {
-        self.tell_commits();
+    fn try_start_commit(&mut self, mut offsets: CommitOffsets) -> Result<CommitAck> {
+        self.report_commits();
         self.membership.check_not_fenced()?;
-        let recorded = self.send(&mut offsets, false)?;
-        Ok(self.commits.keep(offsets, Ok(recorded)))
+        let write = self.send(&mut offsets, false)?;
+        Ok(self.commits.track(offsets, Ok(write)))
     }
 
     /// Sends a commit to the coordinator. An empty commit is not sent and succeeds, so that a consumer without
     /// partitions can commit after every poll. Follows Kafka's `ConsumerCoordinator.commitOffsetsSync`.
     ///
     /// Offsets of deleted topics are removed from `offsets`, which keeps the error for the caller to report.
-    fn send(&mut self, offsets: &mut Offsets, is_awaited: bool) -> Result<Option<PendingWrite>> {
-        let LocalConsumer { setup, subscription, positions, membership, commits, counters, .. } = self;
-        setup.engine().check_open().map_err(|error| match error.kind() {
-            ErrorKind::Closed => error.caused_by(Why::BrokerClosed),
+    fn send(&mut self, offsets: &mut CommitOffsets, is_awaited: bool) -> Result<Option<PendingWrite>> {
+        let LocalConsumer { context, subscription, positions, membership, commits, counters, .. } = self;
+        context.engine().check_open().map_err(|error| match error.kind() {
+            ErrorKind::Closed => error.caused_by(CommitFailureCause::BrokerClosed),
             _ => error,
         })?;
-        setup.group()?;
+        context.group()?;
         if offsets.list().is_empty() {
             return Ok(None);
         }
-        let (topics, began) = (&setup.engine().topics, setup.now());
+        let (topics, started) = (&context.engine().topics, context.now());
         // The coordinator rejects the whole commit if a topic was deleted, so retry without that topic. Every iteration
         // has fewer offsets.
         let sent = loop {
-            let named = positions.in_their_topics(offsets.list());
-            let sent = membership.commit(setup, subscription, offsets, &named, is_awaited);
-            if !matches!(sent, Err(Refusal::Unwritten(_))) {
+            let with_topic_ids = positions.with_topic_ids(offsets.list());
+            let sent = membership.commit(context, subscription, offsets, &with_topic_ids, is_awaited);
+            if !matches!(sent, Err(GroupError::Unwritten(_))) {
                 break sent;
             }
-            let named = named.into_owned();
-            if !offsets.leave_out_deleted(topics, &named) {
+            let with_topic_ids = with_topic_ids.into_owned();
+            if !offsets.leave_out_deleted(topics, &with_topic_ids) {
                 break sent;
             }
             if offsets.list().is_empty() {
-                commits.note_sent();
+                commits.record_sent();
                 return Ok(None);
             }
         };
-        commits.note_sent();
-        counters.group.note_commit(setup.now().saturating_duration_since(began));
-        let is_last = offsets.is_kept() || commits.is_closing();
-        sent.map(Some).map_err(|refusal| membership.commit_refused(setup, subscription, &refusal, is_last))
+        commits.record_sent();
+        counters.group.record_commit(context.now().saturating_duration_since(started));
+        let is_final = offsets.is_allowed_in_rebalance() || commits.is_closing();
+        sent.map(Some).map_err(|error| membership.on_commit_rejected(context, subscription, &error, is_final))
     }
 }

@@ -14,27 +14,27 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 /// Operations on assigned partitions.
 impl LocalConsumer {
     pub(crate) fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
-        self.setup.engine().check_open()?;
-        self.positions.check_same_topic(&self.setup.engine().topics, partition)?;
+        self.context.engine().check_open()?;
+        self.positions.check_same_topic(&self.context.engine().topics, partition)?;
         let position = self.positions.get(partition)?.position();
         if let Some(offset) = position.offset() {
             return Ok(offset);
         }
         self.check_wakeup()?;
-        if position.is_up_to_the_group() {
-            wait_until_stable(&self.setup, std::slice::from_ref(partition), || self.begin_lookup())?;
+        if position.needs_committed_offset() {
+            wait_until_stable(&self.context, std::slice::from_ref(partition), || self.check_lookup_allowed())?;
         }
-        self.positions.resolve(&self.setup, &self.subscription, partition)
+        self.positions.resolve(&self.context, &self.subscription, partition)
     }
 
     pub(crate) fn current_lag(&self, partition: &TopicPartition) -> Result<Option<u64>> {
-        self.setup.engine().check_open()?;
+        self.context.engine().check_open()?;
         Ok(self.positions.get(partition)?.lag())
     }
 
     /// Sets the position of `partition`. The caller has checked that `to` is not negative.
     pub(crate) fn seek(&mut self, partition: &TopicPartition, to: OffsetAndMetadata) -> Result<()> {
-        self.setup.engine().check_open()?;
+        self.context.engine().check_open()?;
         to.check_topic(partition, self.positions.get(partition)?.partition().topic_id())?;
         self.move_positions(std::slice::from_ref(partition), to.into())
     }
@@ -55,23 +55,23 @@ impl LocalConsumer {
     }
 
     fn move_positions(&mut self, partitions: &[TopicPartition], to: Position) -> Result<()> {
-        self.setup.engine().check_open()?;
-        self.positions.move_to(&self.setup.engine().topics, partitions, to)?;
-        self.waiting.forget();
-        self.commits.note_moved();
-        self.fetcher.note_sought(partitions);
+        self.context.engine().check_open()?;
+        self.positions.move_to(&self.context.engine().topics, partitions, to)?;
+        self.waiting.clear_watch();
+        self.commits.mark_moved();
+        self.fetcher.on_seek(partitions);
         Ok(())
     }
 
     pub(crate) fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.setup.engine().check_open()?;
-        self.positions.pause(&self.setup.engine().topics, partitions, true)
+        self.context.engine().check_open()?;
+        self.positions.pause(&self.context.engine().topics, partitions, true)
     }
 
     pub(crate) fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.waiting.forget();
-        self.setup.engine().check_open()?;
-        self.positions.pause(&self.setup.engine().topics, partitions, false)
+        self.waiting.clear_watch();
+        self.context.engine().check_open()?;
+        self.positions.pause(&self.context.engine().topics, partitions, false)
     }
 
     pub(crate) fn paused(&self) -> Vec<TopicPartition> {
@@ -85,9 +85,9 @@ impl LocalConsumer {
         &self,
         partitions: &[TopicPartition],
     ) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
-        self.begin_lookup()?;
-        wait_until_stable(&self.setup, partitions, || self.begin_lookup())?;
-        let committed = self.setup.engine().coordinator.committed(self.group()?, partitions)?;
+        self.check_lookup_allowed()?;
+        wait_until_stable(&self.context, partitions, || self.check_lookup_allowed())?;
+        let committed = self.context.engine().coordinator.committed(self.group()?, partitions)?;
         Ok(partitions.iter().cloned().zip(committed).collect())
     }
 
@@ -95,11 +95,11 @@ impl LocalConsumer {
         &self,
         times: &[(TopicPartition, Timestamp)],
     ) -> Result<Vec<(TopicPartition, Option<OffsetAndTimestamp>)>> {
-        self.begin_lookup()?;
+        self.check_lookup_allowed()?;
         let find = |(name, time): &(TopicPartition, Timestamp)| {
-            let partition = self.setup.engine().topics.partition(name)?;
+            let partition = self.context.engine().topics.partition(name)?;
             let found = partition.list_offset(OffsetSpec::Timestamp(*time))?;
-            let end = partition.end_at(self.setup.config().get_isolation_level())?;
+            let end = partition.end_at(self.context.config().get_isolation_level())?;
             let found = found.filter(|found| found.offset < end).map(|found| {
                 OffsetAndTimestamp::new(found.offset, found.timestamp, partition.leader_epoch_at(found.offset))
             });
@@ -109,16 +109,16 @@ impl LocalConsumer {
     }
 
     pub(crate) fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.ask_each(partitions, Partition::log_start)
+        self.offset_of_each(partitions, Partition::log_start)
     }
 
     pub(crate) fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.ask_each(partitions, |partition| partition.end_at(self.setup.config().get_isolation_level()))
+        self.offset_of_each(partitions, |partition| partition.end_at(self.context.config().get_isolation_level()))
     }
 
     pub(crate) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
-        self.begin_lookup()?;
-        match self.setup.engine().topics.get(topic) {
+        self.check_lookup_allowed()?;
+        match self.context.engine().topics.get(topic) {
             Ok(topic) => Ok(topic.partitions().iter().map(|partition| partition.name().clone()).collect()),
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(Vec::new()),
             Err(error) => Err(error),
@@ -126,24 +126,25 @@ impl LocalConsumer {
     }
 
     pub(crate) fn list_topics(&self) -> Result<Vec<TopicDescription>> {
-        self.begin_lookup()?;
-        Ok(self.setup.engine().topics.all().iter().map(|topic: &Arc<Topic>| topic.describe()).collect())
+        self.check_lookup_allowed()?;
+        Ok(self.context.engine().topics.all().iter().map(|topic: &Arc<Topic>| topic.describe()).collect())
     }
 
-    fn ask_each(
+    fn offset_of_each(
         &self,
         partitions: &[TopicPartition],
-        ask: impl Fn(&Partition) -> Result<Offset>,
+        get_offset: impl Fn(&Partition) -> Result<Offset>,
     ) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.begin_lookup()?;
-        let answer = |name: &TopicPartition| Ok((name.clone(), ask(&*self.setup.engine().topics.partition(name)?)?));
-        partitions.iter().map(answer).collect()
+        self.check_lookup_allowed()?;
+        let lookup =
+            |name: &TopicPartition| Ok((name.clone(), get_offset(&*self.context.engine().topics.partition(name)?)?));
+        partitions.iter().map(lookup).collect()
     }
 
     /// Fails if the broker is closed or a wake-up is pending. Lookups honour wake-ups because they would block in
     /// Kafka's consumer.
-    fn begin_lookup(&self) -> Result<()> {
-        self.setup.engine().check_open()?;
+    fn check_lookup_allowed(&self) -> Result<()> {
+        self.context.engine().check_open()?;
         self.check_wakeup()
     }
 }

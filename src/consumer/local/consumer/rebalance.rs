@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::LocalConsumer;
 use crate::client::{ConsumerGroupMetadata, RebalanceProtocol};
-use crate::consumer::local::membership::{Handover, Round, Step};
-use crate::consumer::notify::Tells;
-use crate::consumer::rebalance::Event;
+use crate::consumer::local::membership::{AssignmentChange, RebalanceAction, RebalanceContext};
+use crate::consumer::notify::NotifyApplication;
+use crate::consumer::rebalance::ListenerEvent;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::topic::Partition;
@@ -14,18 +14,18 @@ use crate::types::TopicPartition;
 
 impl LocalConsumer {
     pub(crate) fn enforce_rebalance(&mut self, reason: &str) -> Result<()> {
-        self.setup.engine().check_open()?;
+        self.context.engine().check_open()?;
         if !self.subscription.is_by_group() {
             return Err(Error::illegal_state("cannot enforce a rebalance: the consumer has not subscribed"));
         }
-        self.waiting.forget();
+        self.waiting.clear_watch();
         self.membership.enforce_rebalance(reason);
         Ok(())
     }
 
     pub(crate) fn group_metadata(&self) -> Result<ConsumerGroupMetadata> {
-        self.setup.engine().check_open()?;
-        self.membership.metadata(&self.setup)
+        self.context.engine().check_open()?;
+        self.membership.metadata(&self.context)
     }
 
     #[cfg(feature = "simulation")]
@@ -35,35 +35,37 @@ impl LocalConsumer {
 
     /// Refreshes the subscribed topics and, if the consumer has a subscription, joins the group and advances any
     /// rebalance.
-    pub(super) fn take_part(&mut self) -> Result<()> {
-        if self.notice_topics() {
-            self.subscription.find_topics(&self.setup)?;
+    pub(super) fn update_membership(&mut self) -> Result<()> {
+        if self.refresh_topics() {
+            self.subscription.refresh_topics(&self.context)?;
         }
         if !self.subscription.is_by_group() {
             return Ok(());
         }
-        let (setup, now) = (&self.setup, self.setup.now());
-        if !self.membership.has_begun() {
-            if !self.waiting.is_prepared(|waiter| setup.engine().coordinator.prepare(setup.group_name(), waiter)) {
+        let (context, now) = (&self.context, self.context.now());
+        if !self.membership.is_started() {
+            if !self.waiting.is_prepared(|waiter| {
+                context.engine().coordinator.request_offsets_partition(context.group_name(), waiter)
+            }) {
                 return Ok(()); // the waiter is woken when the group's files exist
             }
-            self.membership.begin(setup, self.waiting.waiter())?;
+            self.membership.start(context, self.waiting.waiter())?;
         }
-        self.membership.note_poll(now);
+        self.membership.record_poll(now);
         self.rebalance()
     }
 
     /// Performs the steps that the membership state machine requests, until it has to wait.
     fn rebalance(&mut self) -> Result<()> {
         loop {
-            let LocalConsumer { setup, subscription, positions, membership, waiting, counters, .. } = self;
+            let LocalConsumer { context, subscription, positions, membership, waiting, counters, .. } = self;
             let (waiter, counters) = (waiting.waiter(), &mut counters.group);
-            match membership.advance(&mut Round { setup, subscription, positions, waiter, counters })? {
-                Step::Wait => return Ok(()),
-                Step::PrepareJoin { is_first, protocol } => self.prepare_join(is_first, protocol)?,
-                Step::TakeOver(handover) => return self.take_over(handover),
-                Step::Approach => self.approach_target()?,
-                Step::Lose => self.lose(&self.assignment())?,
+            match membership.advance(&mut RebalanceContext { context, subscription, positions, waiter, counters })? {
+                RebalanceAction::Wait => return Ok(()),
+                RebalanceAction::PrepareJoin { is_first, protocol } => self.prepare_join(is_first, protocol)?,
+                RebalanceAction::ApplyAssignment(handover) => return self.apply_assignment(handover),
+                RebalanceAction::Reconcile => self.reconcile()?,
+                RebalanceAction::LosePartitions => self.lose_partitions(&self.assignment())?,
             }
         }
     }
@@ -78,92 +80,92 @@ impl LocalConsumer {
         // Check again, because a rejected commit shows that the consumer was removed and other members own the
         // partitions.
         if self.membership.is_lost() {
-            return self.lose(&partitions);
+            return self.lose_partitions(&partitions);
         }
         if protocol == RebalanceProtocol::Cooperative {
             partitions
                 .retain(|partition| !self.subscription.topics().iter().any(|topic| **topic == *partition.topic()));
         }
-        let is_told = !is_first && (protocol == RebalanceProtocol::Eager || !partitions.is_empty());
-        let told = if is_told { self.tell_listener(Event::Revoked, &partitions) } else { Ok(()) };
-        self.positions.give_up(&partitions);
-        told
+        let must_notify = !is_first && (protocol == RebalanceProtocol::Eager || !partitions.is_empty());
+        let notified = if must_notify { self.notify_listener(ListenerEvent::Revoked, &partitions) } else { Ok(()) };
+        self.positions.revoke(&partitions);
+        notified
     }
 
     /// Applies the assignment of a classic group, and notifies the listener of revoked and added partitions.
-    fn take_over(&mut self, Handover { revoked, there, added }: Handover) -> Result<()> {
-        let mut told = Ok(());
+    fn apply_assignment(&mut self, AssignmentChange { revoked, assigned, added }: AssignmentChange) -> Result<()> {
+        let mut notified = Ok(());
         if !revoked.is_empty() {
             self.commit_before_rebalance();
-            told = self.tell_listener(Event::Revoked, &revoked);
+            notified = self.notify_listener(ListenerEvent::Revoked, &revoked);
         }
-        self.have(there);
-        let told = told.and(self.tell_listener(Event::Assigned, &added));
-        self.counters.group.end_rebalance(self.setup.now());
-        told
+        self.set_assignment(assigned);
+        let notified = notified.and(self.notify_listener(ListenerEvent::Assigned, &added));
+        self.counters.group.end_rebalance(self.context.now());
+        notified
     }
 
     /// Moves to the coordinator's target assignment (KIP-848): commits, revokes the removed partitions and adds the new
     /// ones. If the listener fails, the next poll calls it again for the remaining work.
-    fn approach_target(&mut self) -> Result<()> {
+    fn reconcile(&mut self) -> Result<()> {
         self.commit_before_rebalance();
         if self.membership.is_lost() {
             return Ok(()); // the consumer was removed from the group
         }
-        let Some(target) = self.membership.target(&self.setup, &self.subscription) else { return Ok(()) };
+        let Some(target) = self.membership.target(&self.context, &self.subscription) else { return Ok(()) };
         let names: BTreeSet<_> = target.partitions().iter().map(|partition| partition.name().clone()).collect();
         let owned = self.assignment();
         let revoked: Vec<_> = owned.iter().filter(|partition| !names.contains(partition)).cloned().collect();
         if !revoked.is_empty() {
-            self.tell_listener(Event::Revoked, &revoked)?;
-            self.positions.give_up(&revoked);
+            self.notify_listener(ListenerEvent::Revoked, &revoked)?;
+            self.positions.revoke(&revoked);
         }
         if self.membership.is_lost() {
             return Ok(()); // the listener took too long
         }
-        self.have(target.partitions().to_vec());
+        self.set_assignment(target.partitions().to_vec());
         let is_new = |partition: &TopicPartition| owned.binary_search(partition).is_err();
         let added: Vec<_> = names.into_iter().filter(is_new).collect();
-        self.tell_listener(Event::Assigned, &added)?;
-        if self.membership.reach(target) {
-            self.counters.group.end_rebalance(self.setup.now());
+        self.notify_listener(ListenerEvent::Assigned, &added)?;
+        if self.membership.mark_reconciled(target) {
+            self.counters.group.end_rebalance(self.context.now());
         }
         Ok(())
     }
 
     /// Notifies the listener that all partitions are revoked or lost, before the consumer leaves its group.
-    pub(super) fn tell_leaving(&mut self) -> Result<()> {
-        if !self.membership.has_begun() {
+    pub(super) fn notify_leaving(&mut self) -> Result<()> {
+        if !self.membership.is_started() {
             return Ok(());
         }
         let partitions = self.assignment();
         if self.membership.is_lost() || self.membership.is_joining() {
-            return self.lose(&partitions); // Kafka also reports them as lost while joining
+            return self.lose_partitions(&partitions); // Kafka also reports them as lost while joining
         }
-        if partitions.is_empty() { Ok(()) } else { self.tell_listener(Event::Revoked, &partitions) }
+        if partitions.is_empty() { Ok(()) } else { self.notify_listener(ListenerEvent::Revoked, &partitions) }
     }
 
     /// Replaces the assignment with `partitions`.
-    fn have(&mut self, partitions: Vec<Arc<Partition>>) {
+    fn set_assignment(&mut self, partitions: Vec<Arc<Partition>>) {
         self.positions.set_partitions(partitions);
-        self.subscription.share_since(&self.setup);
-        self.commits.restart(self.setup.now());
+        self.subscription.merge_start_times(&self.context);
+        self.commits.restart(self.context.now());
     }
 
     /// Clears the assignment, and notifies the listener that the partitions in `lost` may already belong to other
     /// members.
-    fn lose(&mut self, had: &[TopicPartition]) -> Result<()> {
+    fn lose_partitions(&mut self, lost: &[TopicPartition]) -> Result<()> {
         self.positions.set_partitions(Vec::new());
-        if had.is_empty() { Ok(()) } else { self.tell_listener(Event::Lost, had) }
+        if lost.is_empty() { Ok(()) } else { self.notify_listener(ListenerEvent::Lost, lost) }
     }
 
     /// Calls the listener, if there is one. The consumer stays consistent even if the listener fails or panics.
-    fn tell_listener(&mut self, event: Event, partitions: &[TopicPartition]) -> Result<()> {
+    fn notify_listener(&mut self, event: ListenerEvent, partitions: &[TopicPartition]) -> Result<()> {
         let Some(mut listener) = self.callbacks.take_listener() else { return Ok(()) };
-        let began = self.setup.now();
-        let told = self.tell_listener_of(&mut *listener, event, partitions);
+        let started = self.context.now();
+        let notified = self.call_listener(&mut *listener, event, partitions);
         self.callbacks.set_listener(listener);
-        self.counters.group.note_listener(event, self.setup.now().saturating_duration_since(began));
-        told
+        self.counters.group.record_listener_call(event, self.context.now().saturating_duration_since(started));
+        notified
     }
 }

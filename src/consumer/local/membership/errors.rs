@@ -1,11 +1,11 @@
 //! Handling of coordinator errors: their effect on the membership, and their conversion to public errors.
 
-use super::{Membership, Place};
-use crate::consumer::group_errors::{Why, commit_failed};
-use crate::consumer::local::context::Setup;
+use super::{Membership, ProtocolMember};
+use crate::consumer::group_errors::{CommitFailureCause, commit_failed};
+use crate::consumer::local::context::ConsumerContext;
 use crate::consumer::local::subscription::Subscription;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::Refusal;
+use crate::group::GroupError;
 
 impl Membership {
     /// Fails permanently once a newer consumer with the same `group.instance.id` has fenced this one.
@@ -15,84 +15,90 @@ impl Membership {
 
     /// Updates the membership after a rejected commit, and returns the error for the application. With `is_final` (an
     /// automatic commit, or the consumer is closing), the error does not ask the application to poll and retry.
-    pub(in crate::consumer::local) fn commit_refused(
+    pub(in crate::consumer::local) fn on_commit_rejected(
         &mut self,
-        setup: &Setup,
+        context: &ConsumerContext,
         subscription: &Subscription,
-        refusal: &Refusal,
-        is_last: bool,
+        rejection: &GroupError,
+        is_final: bool,
     ) -> Error {
-        let (group, is_joining) = (setup.group_name().to_owned(), self.is_joining());
-        match refusal {
+        let (group, is_joining) = (context.group_name().to_owned(), self.is_joining());
+        match rejection {
             // Polling also resolves a stale member epoch, because it fetches the new one.
-            Refusal::RebalanceInProgress | Refusal::StaleMemberEpoch => {
+            GroupError::RebalanceInProgress | GroupError::StaleMemberEpoch => {
                 if !is_joining {
-                    self.note_refusal(refusal); // schedules a rejoin
+                    self.on_coordinator_error(rejection); // schedules a rejoin
                 }
-                refused_in_rebalance(group, is_last)
+                rebalance_commit_error(group, is_final)
             }
-            Refusal::UnknownMemberId
-            | Refusal::IllegalGeneration
-            | Refusal::GroupIdNotFound
-            | Refusal::FencedMemberEpoch => {
+            GroupError::UnknownMemberId
+            | GroupError::IllegalGeneration
+            | GroupError::GroupIdNotFound
+            | GroupError::FencedMemberEpoch => {
                 if is_joining {
-                    return refused_in_rebalance(group, is_last);
+                    return rebalance_commit_error(group, is_final);
                 }
-                let why = self.why_out(setup, subscription);
-                self.note_refusal(refusal);
-                commit_failed(group, why)
+                let cause = self.non_member_cause(context, subscription);
+                self.on_coordinator_error(rejection);
+                commit_failed(group, cause)
             }
-            refusal => {
-                let error = error_of(setup, refusal);
-                self.note_error(&error);
+            rejection => {
+                let error = to_public_error(context, rejection);
+                self.record_if_fenced(&error);
                 error
             }
         }
     }
 
     /// Stores the error if it fences the consumer.
-    pub(super) fn note_error(&mut self, error: &Error) {
+    pub(super) fn record_if_fenced(&mut self, error: &Error) {
         if matches!(error.kind(), ErrorKind::FencedInstanceId { .. }) {
             self.fenced = Some(error.clone());
         }
     }
 
     /// Passes a coordinator error to the protocol's state machine. The caller reports the error separately.
-    fn note_refusal(&mut self, refusal: &Refusal) {
-        match &mut self.place {
+    fn on_coordinator_error(&mut self, rejection: &GroupError) {
+        match &mut self.protocol {
             None => {}
-            Some(Place::Classic(classic)) => _ = classic.note_refusal(refusal),
-            Some(Place::Modern(reconciliation)) => _ = reconciliation.note_refusal(refusal),
+            Some(ProtocolMember::Classic(classic)) => _ = classic.on_coordinator_error(rejection),
+            Some(ProtocolMember::Modern(reconciliation)) => _ = reconciliation.on_coordinator_error(rejection),
         }
     }
 
-    fn why_out(&self, setup: &Setup, subscription: &Subscription) -> Why {
+    fn non_member_cause(&self, context: &ConsumerContext, subscription: &Subscription) -> CommitFailureCause {
         match self.member() {
-            None if subscription.is_by_group() => Why::HasNotJoined,
-            None => Why::Outsider,
-            Some(member) if member.is_overdue(setup.now()) => Why::Overdue,
-            Some(_) => Why::Out,
+            None if subscription.is_by_group() => CommitFailureCause::HasNotJoined,
+            None => CommitFailureCause::ManualAssignment,
+            Some(member) if member.is_overdue(context.now()) => CommitFailureCause::PollTimeout,
+            Some(_) => CommitFailureCause::Removed,
         }
     }
 }
 
-fn refused_in_rebalance(group: String, is_last: bool) -> Error {
-    if is_last { commit_failed(group, Why::Leaving) } else { Error::new(ErrorKind::RebalanceInProgress { group }) }
+fn rebalance_commit_error(group: String, is_final: bool) -> Error {
+    if is_final {
+        commit_failed(group, CommitFailureCause::Leaving)
+    } else {
+        Error::new(ErrorKind::RebalanceInProgress { group })
+    }
 }
 
 /// Converts a coordinator error to the public error.
-pub(super) fn error_of(setup: &Setup, refusal: &Refusal) -> Error {
-    let group = setup.group_name().to_owned();
-    let kind = match refusal {
-        Refusal::Unwritten(error) => return error.clone(),
-        Refusal::FencedInstanceId => ErrorKind::FencedInstanceId { group },
-        Refusal::GroupMaxSizeReached { limit } => ErrorKind::GroupMaxSizeReached { group, limit: *limit },
-        Refusal::UnreleasedInstanceId => ErrorKind::UnreleasedInstanceId { group },
-        Refusal::UnsupportedAssignor => ErrorKind::UnsupportedAssignor { group },
+pub(super) fn to_public_error(context: &ConsumerContext, rejection: &GroupError) -> Error {
+    let group = context.group_name().to_owned();
+    let kind = match rejection {
+        GroupError::Unwritten(error) => return error.clone(),
+        GroupError::FencedInstanceId => ErrorKind::FencedInstanceId { group },
+        GroupError::GroupMaxSizeReached { limit } => ErrorKind::GroupMaxSizeReached { group, limit: *limit },
+        GroupError::UnreleasedInstanceId => ErrorKind::UnreleasedInstanceId { group },
+        GroupError::UnsupportedAssignor => ErrorKind::UnsupportedAssignor { group },
         // Kafka returns `GroupIdNotFound` for a group whose members use the other protocol.
-        Refusal::InconsistentGroupProtocol | Refusal::GroupIdNotFound => ErrorKind::InconsistentGroupProtocol { group },
-        Refusal::InvalidSessionTimeout => ErrorKind::InvalidSessionTimeout { group },
-        Refusal::CoordinatorNotAvailable => ErrorKind::Closed,
+        GroupError::InconsistentGroupProtocol | GroupError::GroupIdNotFound => {
+            ErrorKind::InconsistentGroupProtocol { group }
+        }
+        GroupError::InvalidSessionTimeout => ErrorKind::InvalidSessionTimeout { group },
+        GroupError::CoordinatorNotAvailable => ErrorKind::Closed,
         other => ErrorKind::IllegalState { reason: format!("group {group} rejected the consumer: {other}") },
     };
     Error::new(kind)

@@ -5,27 +5,27 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{Assignment, GroupDescription, Joined, Subscription};
+use crate::group::{Assignment, GroupDescription, JoinGroupResponse, Subscription};
 use crate::sync::Arc;
 use crate::topic::Topics;
 use crate::types::TopicPartition;
 
 /// Each member's id with its encoded assignment.
-type Shares = Vec<(String, Vec<u8>)>;
+type EncodedAssignments = Vec<(String, Vec<u8>)>;
 
 /// The topic metadata that the leader based an assignment on. When it becomes outdated, the leader triggers a
 /// rebalance.
 #[derive(Debug)]
-pub(super) struct SharedOut {
+pub(super) struct AssignmentMetadata {
     /// The topics that any member subscribes to.
     topics: BTreeSet<Arc<str>>,
     /// The partition count of each subscribed topic that existed.
     partition_counts: BTreeMap<Arc<str>, i32>,
     /// The version of the broker's topic list at the last comparison, if there was one.
-    seen: Option<u64>,
+    checked_version: Option<u64>,
 }
 
-impl SharedOut {
+impl AssignmentMetadata {
     /// Runs the assignor that the group selected. Returns the metadata that it used, and each member's encoded
     /// assignment.
     ///
@@ -34,16 +34,16 @@ impl SharedOut {
     /// `CallbackFailed` if a custom assignor panics or returns an invalid assignment.
     pub(super) fn new(
         assignors: &[Arc<dyn PartitionAssignor>],
-        joined: &Joined,
+        joined: &JoinGroupResponse,
         topics: &Topics,
-    ) -> Result<(Self, Shares)> {
+    ) -> Result<(Self, EncodedAssignments)> {
         let assignor = assignors.iter().find(|assignor| Some(assignor.name()) == joined.protocol.as_deref());
         let assignor = assignor
             .ok_or_else(|| Error::illegal_state("the group selected an assignor that this consumer does not have"))?;
         let members = subscriptions(joined)?;
-        let seen = Some(topics.version());
+        let checked_version = Some(topics.version());
         let subscribed = all_topics(&members);
-        let partition_counts = count(&subscribed, topics);
+        let partition_counts = count_partitions(&subscribed, topics);
         let assigned = catch_unwind(AssertUnwindSafe(|| assignor.assign(&partition_counts, &members)));
         let failed = || Error::new(ErrorKind::CallbackFailed { callback: "PartitionAssignor::assign" });
         let assigned = assigned.map_err(|_| failed())?;
@@ -51,54 +51,55 @@ impl SharedOut {
             let reason = format!("it returned {} assignments for {} members", assigned.len(), members.len());
             return Err(failed().caused_by(Error::illegal_state(reason)));
         }
-        if let Some((member, partition)) = members.iter().zip(&assigned).find_map(|(member, own)| foreign(member, own))
+        if let Some((member, partition)) =
+            members.iter().zip(&assigned).find_map(|(member, own)| find_unsubscribed_partition(member, own))
         {
             let reason = format!("it gave {partition} to {member}, which does not subscribe to the topic");
             return Err(failed().caused_by(Error::illegal_state(reason)));
         }
-        let share = |(member, partitions): (&MemberSubscription, Vec<_>)| {
+        let encode = |(member, partitions): (&MemberSubscription, Vec<_>)| {
             let assignment = Assignment { partitions, user_data: None }
                 .encode()
                 .map_err(|too_long| Error::illegal_state(format!("cannot encode the assignment: {too_long}")))?;
             Ok((member.member_id.clone(), assignment))
         };
-        let shares = members.iter().zip(assigned).map(share).collect::<Result<_>>()?;
-        Ok((SharedOut { topics: subscribed, partition_counts, seen }, shares))
+        let assignments = members.iter().zip(assigned).map(encode).collect::<Result<_>>()?;
+        Ok((AssignmentMetadata { topics: subscribed, partition_counts, checked_version }, assignments))
     }
 
     /// Reconstructs the metadata from the group's current assignment, for a static leader that rejoined and skips
     /// assigning. If partitions were added while it was away, the result is immediately outdated.
-    pub(super) fn inherited(joined: &Joined, group: &GroupDescription) -> Result<Self> {
+    pub(super) fn from_current_assignment(joined: &JoinGroupResponse, group: &GroupDescription) -> Result<Self> {
         let topics = all_topics(&subscriptions(joined)?);
         let mut partition_counts = BTreeMap::new();
         for partition in group.members.iter().flat_map(|member| &member.assignment) {
             *partition_counts.entry(partition.topic().into()).or_default() += 1;
         }
-        Ok(SharedOut { topics, partition_counts, seen: None })
+        Ok(AssignmentMetadata { topics, partition_counts, checked_version: None })
     }
 
     /// Returns whether partitions were added, or subscribed topics were created or deleted, since the assignment.
     pub(super) fn is_outdated(&mut self, topics: &Topics) -> bool {
         let version = Some(topics.version());
-        if self.seen == version {
+        if self.checked_version == version {
             return false;
         }
-        self.seen = version;
-        count(&self.topics, topics) != self.partition_counts
+        self.checked_version = version;
+        count_partitions(&self.topics, topics) != self.partition_counts
     }
 }
 
 /// Finds a partition that was assigned to a member that does not subscribe to its topic. That member would reject the
 /// assignment and rejoin forever.
-fn foreign<'a>(
+fn find_unsubscribed_partition<'a>(
     member: &'a MemberSubscription,
     partitions: &'a [TopicPartition],
 ) -> Option<(&'a str, &'a TopicPartition)> {
-    let is_wanted = |partition: &&TopicPartition| member.topics.iter().any(|topic| **topic == *partition.topic());
-    Some((&member.member_id, partitions.iter().find(|partition| !is_wanted(partition))?))
+    let is_subscribed = |partition: &&TopicPartition| member.topics.iter().any(|topic| **topic == *partition.topic());
+    Some((&member.member_id, partitions.iter().find(|partition| !is_subscribed(partition))?))
 }
 
-fn count(names: &BTreeSet<Arc<str>>, topics: &Topics) -> BTreeMap<Arc<str>, i32> {
+fn count_partitions(names: &BTreeSet<Arc<str>>, topics: &Topics) -> BTreeMap<Arc<str>, i32> {
     names.iter().filter_map(|name| Some((Arc::clone(name), topics.get(name).ok()?.partition_count()))).collect()
 }
 
@@ -106,7 +107,7 @@ fn all_topics(members: &[MemberSubscription]) -> BTreeSet<Arc<str>> {
     members.iter().flat_map(|member| &member.topics).cloned().collect()
 }
 
-fn subscriptions(joined: &Joined) -> Result<Vec<MemberSubscription>> {
+fn subscriptions(joined: &JoinGroupResponse) -> Result<Vec<MemberSubscription>> {
     joined.members.iter().map(member_subscription).collect()
 }
 

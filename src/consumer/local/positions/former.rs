@@ -21,40 +21,42 @@ use crate::types::{Offset, TopicPartition};
 
 /// The last positions of partitions that are no longer assigned.
 #[derive(Debug, Default)]
-pub(super) struct Left {
-    places: HashMap<TopicPartition, Place>,
+pub(super) struct FormerPositions {
+    positions: HashMap<TopicPartition, FormerPosition>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct FormerPosition {
     topic_id: Uuid,
     offset: Offset,
     leader_epoch: Option<i32>,
 }
 
-impl Left {
+impl FormerPositions {
     /// Remembers the position of a partition that is being unassigned.
-    pub(super) fn note(&mut self, state: &PartitionState) {
-        if let Some((offset, leader_epoch)) = state.place() {
-            let place = Place { topic_id: state.partition().topic_id(), offset, leader_epoch };
-            self.places.insert(state.partition().name().clone(), place);
+    pub(super) fn remember(&mut self, state: &PartitionState) {
+        if let Some((offset, leader_epoch)) = state.position_to_remember() {
+            let former = FormerPosition { topic_id: state.partition().topic_id(), offset, leader_epoch };
+            self.positions.insert(state.partition().name().clone(), former);
         }
     }
 
     /// Removes and returns the initial position for a newly assigned partition: its former position, or `Unknown`.
     pub(super) fn take(&mut self, partition: &Partition) -> Position {
-        match self.places.remove(partition.name()) {
-            Some(place) if place.topic_id == partition.topic_id() => Position::Left(place.offset, place.leader_epoch),
+        match self.positions.remove(partition.name()) {
+            Some(former) if former.topic_id == partition.topic_id() => {
+                Position::Former(former.offset, former.leader_epoch)
+            }
             _ => Position::Unknown,
         }
     }
 
     /// Drops the positions of partitions that were deleted or recreated.
-    pub(super) fn forget_gone(&mut self, find: impl Fn(&TopicPartition) -> Option<Arc<Partition>>) {
-        let is_there = |name: &TopicPartition, place: &mut Place| {
-            find(name).is_some_and(|partition| partition.topic_id() == place.topic_id)
+    pub(super) fn remove_deleted(&mut self, find: impl Fn(&TopicPartition) -> Option<Arc<Partition>>) {
+        let exists = |name: &TopicPartition, former: &mut FormerPosition| {
+            find(name).is_some_and(|partition| partition.topic_id() == former.topic_id)
         };
-        self.places.retain(is_there);
+        self.positions.retain(exists);
     }
 }
 
@@ -75,7 +77,7 @@ mod tests {
             let partition = TopicPartition::new(topic.as_str(), 0);
             consumer.assign(std::slice::from_ref(&partition))?;
             consumer.seek(&partition, 0)?;
-            assert!(consumer.local().positions().left.places.len() <= 1);
+            assert!(consumer.local().positions().former.positions.len() <= 1);
             if 0 < number {
                 broker.delete_topic(&format!("t{}", number - 1))?;
             }

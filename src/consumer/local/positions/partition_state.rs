@@ -3,10 +3,10 @@
 use super::position::Position;
 use crate::client::OffsetAndMetadata;
 use crate::config::{AutoOffsetReset, IsolationLevel};
-use crate::consumer::records::Origin;
+use crate::consumer::records::RecordsOrigin;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::has_yet_to_begin;
-use crate::log::{Fetched, OffsetSpec, ReadAhead, RecordQueue, Records};
+use crate::group::is_start_placeholder;
+use crate::log::{CompletedFetch, Fetched, OffsetSpec, ReadAhead, Records};
 use crate::sync::Arc;
 use crate::topic::{Partition, ReadMark};
 use crate::types::{Offset, Timestamp};
@@ -21,7 +21,7 @@ pub(crate) struct PartitionState {
     /// Whether the application has paused the partition.
     is_paused: bool,
     /// Records that were fetched but not returned yet, starting at `position`.
-    buffer: Option<Box<RecordQueue>>,
+    buffer: Option<Box<CompletedFetch>>,
     read_ahead: ReadAhead,
     /// The number of records that polls have returned.
     records_consumed: u64,
@@ -39,7 +39,7 @@ impl PartitionState {
         is_paused: bool,
     ) -> Self {
         PartitionState {
-            read_mark: group.map(|group| partition.mark_for(group)),
+            read_mark: group.map(|group| partition.add_read_mark(group)),
             partition,
             level,
             position,
@@ -69,7 +69,7 @@ impl PartitionState {
 
     /// Returns whether the partition was deleted. A group member's polls ignore that until the group revokes it. With
     /// manual assignment, polls report it.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub(crate) fn is_deleted(&self) -> bool {
         self.partition.check_exists().is_err()
     }
 
@@ -100,22 +100,22 @@ impl PartitionState {
 
     /// Advances the position after a fetch without records, which may have skipped a gap that compaction left at the
     /// end of the log.
-    pub(crate) fn pass_over(&mut self, fetched: &Fetched) {
+    pub(crate) fn skip_empty_fetch(&mut self, fetched: &Fetched) {
         if let Position::At(_, leader_epoch) = self.position {
             self.position = Position::At(fetched.next_offset(), leader_epoch);
         }
     }
 
     /// Buffers the data that was fetched at the current position.
-    pub(crate) fn keep(&mut self, fetched: Fetched, checks_crcs: bool) {
-        self.read_ahead.note(&fetched);
+    pub(crate) fn set_buffer(&mut self, fetched: Fetched, checks_crcs: bool) {
+        self.read_ahead.on_fetch(&fetched);
         self.mark_read(Some(fetched.next_offset()));
-        self.buffer = Some(Box::new(RecordQueue::new(fetched, checks_crcs)));
+        self.buffer = Some(Box::new(CompletedFetch::new(fetched, checks_crcs)));
     }
 
     /// Takes up to `count` buffered records, and advances the position past them. The buffer is dropped once it is
     /// empty or corrupt.
-    pub(crate) fn take(&mut self, count: usize) -> Result<Option<(Records, Origin)>> {
+    pub(crate) fn take(&mut self, count: usize) -> Result<Option<(Records, RecordsOrigin)>> {
         let Some(buffer) = &mut self.buffer else { return Ok(None) };
         let taken = buffer.take(count);
         if taken.is_err() || buffer.is_empty() {
@@ -126,7 +126,10 @@ impl PartitionState {
         let leader_epoch = self.partition.leader_epoch_at(next - 1);
         self.position = Position::At(next, leader_epoch);
         self.records_consumed += records.len() as u64;
-        Ok(Some((records, Origin { leader_epoch, topic_id: Some(self.partition.topic_id()), delivery_count: None })))
+        Ok(Some((
+            records,
+            RecordsOrigin { leader_epoch, topic_id: Some(self.partition.topic_id()), delivery_count: None },
+        )))
     }
 
     /// Tells the partition that all records below `next` have been read or skipped.
@@ -152,17 +155,17 @@ impl PartitionState {
 
     /// Returns the offset to remember when the partition is unassigned, with the leader epoch of the preceding record.
     /// A pending seek is resolved for this.
-    pub(super) fn place(&self) -> Option<(Offset, Option<i32>)> {
+    pub(super) fn position_to_remember(&self) -> Option<(Offset, Option<i32>)> {
         let found = match self.position {
             Position::Unknown => None,
-            Position::At(..) | Position::Left(..) => Some(self.position),
-            Position::Reset(wanted) => reset(&self.partition, self.level, wanted).ok()?,
-            Position::Unchecked(offset, leader_epoch) => {
-                checked(&self.partition, self.level, offset, leader_epoch, AutoOffsetReset::None).ok()?
+            Position::At(..) | Position::Former(..) => Some(self.position),
+            Position::Reset(requested) => reset_position(&self.partition, self.level, requested).ok()?,
+            Position::Unvalidated(offset, leader_epoch) => {
+                validate_position(&self.partition, self.level, offset, leader_epoch, AutoOffsetReset::None).ok()?
             }
         };
         match found? {
-            Position::At(offset, leader_epoch) | Position::Left(offset, leader_epoch) => Some((offset, leader_epoch)),
+            Position::At(offset, leader_epoch) | Position::Former(offset, leader_epoch) => Some((offset, leader_epoch)),
             _ => None,
         }
     }
@@ -178,23 +181,23 @@ impl PartitionState {
         policy: AutoOffsetReset,
         is_new: bool,
     ) -> Result<Option<Offset>> {
-        let is_new = is_new || committed.as_ref().is_some_and(has_yet_to_begin);
-        let committed = committed.filter(|committed| !has_yet_to_begin(committed));
-        if let (Position::Unknown | Position::Left(..), Some(committed)) = (self.position, committed) {
+        let is_new = is_new || committed.as_ref().is_some_and(is_start_placeholder);
+        let committed = committed.filter(|committed| !is_start_placeholder(committed));
+        if let (Position::Unknown | Position::Former(..), Some(committed)) = (self.position, committed) {
             self.position = committed.into();
         }
         let found = match self.position {
             Position::At(..) => Some(self.position),
-            Position::Unchecked(offset, leader_epoch) => {
-                checked(&self.partition, self.level, offset, leader_epoch, policy)?
+            Position::Unvalidated(offset, leader_epoch) => {
+                validate_position(&self.partition, self.level, offset, leader_epoch, policy)?
             }
-            Position::Reset(wanted) => reset(&self.partition, self.level, wanted)?,
+            Position::Reset(requested) => reset_position(&self.partition, self.level, requested)?,
             Position::Unknown if is_new && policy != AutoOffsetReset::None => {
-                reset(&self.partition, self.level, AutoOffsetReset::Earliest)?
+                reset_position(&self.partition, self.level, AutoOffsetReset::Earliest)?
             }
-            Position::Unknown => reset(&self.partition, self.level, policy)?,
-            Position::Left(offset, leader_epoch) => {
-                reset(&self.partition, self.level, policy)?.map(|found| match found {
+            Position::Unknown => reset_position(&self.partition, self.level, policy)?,
+            Position::Former(offset, leader_epoch) => {
+                reset_position(&self.partition, self.level, policy)?.map(|found| match found {
                     Position::At(found, _) if offset < found => Position::At(offset, leader_epoch),
                     found => found,
                 })
@@ -212,13 +215,13 @@ impl PartitionState {
     /// Returns `error` if it is of another kind, or if the policy is `none`.
     pub(crate) fn reset_after(&mut self, error: Error, policy: AutoOffsetReset) -> Result<()> {
         let ErrorKind::OffsetOutOfRange { requested, log_end, .. } = *error.kind() else { return Err(error) };
-        self.partition.note_unread();
-        let Some(to) = reset(&self.partition, self.level, policy)? else { return Err(error) };
+        self.partition.record_unread_deletions();
+        let Some(to) = reset_position(&self.partition, self.level, policy)? else { return Err(error) };
         let (partition, offset) = (self.partition.name(), to.offset());
         if log_end < requested {
             // Either records that the application saw were lost, or it set a position that never existed.
             tracing::warn!(%partition, requested, log_end, offset, "a position above the log end is reset");
-            self.partition.fetch_limits().note_position_above_end();
+            self.partition.fetch_limits().record_position_above_end();
         } else {
             tracing::info!(%partition, requested, offset, "a position below the log start is reset");
         }
@@ -242,7 +245,7 @@ impl PartitionState {
 }
 
 /// Returns the position that the reset `policy` currently gives, or `None` for the policy `none`.
-fn reset(partition: &Partition, level: IsolationLevel, policy: AutoOffsetReset) -> Result<Option<Position>> {
+fn reset_position(partition: &Partition, level: IsolationLevel, policy: AutoOffsetReset) -> Result<Option<Position>> {
     let offset = match policy {
         AutoOffsetReset::Earliest => partition.log_start()?,
         AutoOffsetReset::Latest => partition.end_at(level)?,
@@ -262,7 +265,7 @@ fn reset(partition: &Partition, level: IsolationLevel, policy: AutoOffsetReset) 
 /// offset, or follows `policy` if the epoch is unknown. With the policy `none`, it fails with `LogTruncation` instead.
 ///
 /// Follows KIP-320 and Kafka's `SubscriptionState.maybeCompleteValidation`.
-fn checked(
+fn validate_position(
     partition: &Partition,
     level: IsolationLevel,
     offset: Offset,
@@ -281,6 +284,6 @@ fn checked(
     tracing::warn!(partition = %name, offset, leader_epoch, diverges_at, "the log was truncated below the consumer's position; resetting the position");
     match diverges_at {
         Some(end) => Ok(Some(Position::At(end, None))),
-        None => reset(partition, level, policy),
+        None => reset_position(partition, level, policy),
     }
 }

@@ -11,26 +11,26 @@ use std::collections::{BTreeMap, HashMap};
 use std::task::{Wake, Waker};
 
 use super::partition_state::PartitionState;
-use crate::log::{Fetched, Stop};
+use crate::log::{FetchStop, Fetched};
 use crate::sync::{Arc, Mutex};
-use crate::topic::{Parked, Partition};
+use crate::topic::{DelayedFetch, Partition};
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
-/// The results of a fetch: each readable partition with its key in [`Partitions`] and its data.
-pub(crate) type Found = Vec<(u64, Arc<Partition>, Fetched)>;
+/// The results of a fetch: each readable partition with its key in [`AssignedPartitions`] and its data.
+pub(crate) type FetchResults = Vec<(u64, Arc<Partition>, Fetched)>;
 
 /// Up to this many active partitions, none are parked, because checking them costs no more than waking them.
-const FEW: usize = 16;
+const PARKING_THRESHOLD: usize = 16;
 
 /// A consumer's assigned partitions, keyed by a number that increases in order of assignment.
 #[derive(Debug, Default)]
-pub(crate) struct Partitions {
-    places: BTreeMap<u64, Place>,
+pub(crate) struct AssignedPartitions {
+    entries: BTreeMap<u64, PartitionEntry>,
     numbers: HashMap<TopicPartition, u64>,
     /// The keys of the active partitions, by fetch order. A partition that returned records moves to the end, so that
     /// none starves.
-    awake: BTreeMap<u64, u64>,
+    active: BTreeMap<u64, u64>,
     /// The last value handed out as a key or as a fetch order.
     last: u64,
     /// The keys of parked partitions that were woken and have not been activated yet.
@@ -38,47 +38,47 @@ pub(crate) struct Partitions {
 }
 
 #[derive(Debug)]
-struct Place {
+struct PartitionEntry {
     state: PartitionState,
-    turn: u64,
+    fetch_order: u64,
     /// The waiter registration that wakes the partition while it is parked.
-    rest: Option<Parked<Arc<Partition>>>,
+    parked: Option<DelayedFetch<Arc<Partition>>>,
 }
 
-impl Partitions {
+impl AssignedPartitions {
     pub(super) fn iter(&self) -> impl Iterator<Item = &PartitionState> {
-        self.places.values().map(|place| &place.state)
+        self.entries.values().map(|entry| &entry.state)
     }
 
     /// Iterates mutably over all partitions, and activates them.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionState> {
-        if self.awake.len() < self.places.len() {
-            for (number, place) in &mut self.places {
-                place.rest = None;
-                self.awake.insert(place.turn, *number);
+        if self.active.len() < self.entries.len() {
+            for (number, entry) in &mut self.entries {
+                entry.parked = None;
+                self.active.insert(entry.fetch_order, *number);
             }
         }
-        self.places.values_mut().map(|place| &mut place.state)
+        self.entries.values_mut().map(|entry| &mut entry.state)
     }
 
     pub(super) fn get(&self, partition: &TopicPartition) -> Option<&PartitionState> {
-        self.places.get(self.numbers.get(partition)?).map(|place| &place.state)
+        self.entries.get(self.numbers.get(partition)?).map(|entry| &entry.state)
     }
 
     /// Returns a partition's mutable state, and activates it.
     pub(super) fn get_mut(&mut self, partition: &TopicPartition) -> Option<&mut PartitionState> {
         let number = *self.numbers.get(partition)?;
-        self.wake(number);
-        self.at(number)
+        self.activate(number);
+        self.get_by_key(number)
     }
 
-    pub(super) fn retain(&mut self, mut is_wanted: impl FnMut(&PartitionState) -> bool) {
-        let Partitions { places, numbers, awake, .. } = self;
-        places.retain(|_, place| {
-            let stays = is_wanted(&place.state);
+    pub(super) fn retain(&mut self, mut predicate: impl FnMut(&PartitionState) -> bool) {
+        let AssignedPartitions { entries, numbers, active, .. } = self;
+        entries.retain(|_, entry| {
+            let stays = predicate(&entry.state);
             if !stays {
-                numbers.remove(place.state.partition().name());
-                awake.remove(&place.turn);
+                numbers.remove(entry.state.partition().name());
+                active.remove(&entry.fetch_order);
             }
             stays
         });
@@ -89,94 +89,94 @@ impl Partitions {
         for state in new {
             self.last += 1;
             self.numbers.insert(state.partition().name().clone(), self.last);
-            self.awake.insert(self.last, self.last);
-            self.places.insert(self.last, Place { state, turn: self.last, rest: None });
+            self.active.insert(self.last, self.last);
+            self.entries.insert(self.last, PartitionEntry { state, fetch_order: self.last, parked: None });
         }
     }
 
     /// Iterates over the active partitions in fetch order. They include all that have no position or have buffered
     /// data.
-    pub(crate) fn awake(&self) -> impl Iterator<Item = &PartitionState> {
-        self.awake.values().filter_map(|number| self.places.get(number)).map(|place| &place.state)
+    pub(crate) fn active(&self) -> impl Iterator<Item = &PartitionState> {
+        self.active.values().filter_map(|number| self.entries.get(number)).map(|entry| &entry.state)
     }
 
     /// Calls `visit` with the key and the mutable state of each active partition, in fetch order.
-    pub(crate) fn visit_awake(&mut self, mut visit: impl FnMut(u64, &mut PartitionState)) {
-        for number in self.awake.values() {
-            if let Some(place) = self.places.get_mut(number) {
-                visit(*number, &mut place.state);
+    pub(crate) fn visit_active(&mut self, mut visit: impl FnMut(u64, &mut PartitionState)) {
+        for number in self.active.values() {
+            if let Some(entry) = self.entries.get_mut(number) {
+                visit(*number, &mut entry.state);
             }
         }
     }
 
     /// Returns the mutable state of the partition with this key, without activating it. For use by fetches.
-    pub(crate) fn at(&mut self, number: u64) -> Option<&mut PartitionState> {
-        self.places.get_mut(&number).map(|place| &mut place.state)
+    pub(crate) fn get_by_key(&mut self, number: u64) -> Option<&mut PartitionState> {
+        self.entries.get_mut(&number).map(|entry| &mut entry.state)
     }
 
     /// Returns the first partition in fetch order that has records to return, with its key.
     pub(crate) fn next_ready(&mut self) -> Option<(u64, &mut PartitionState)> {
-        let is_ready = |number: &&u64| self.places.get(number).is_some_and(|place| place.state.is_ready());
-        let number = *self.awake.values().find(is_ready)?;
-        Some((number, self.at(number)?))
+        let is_ready = |number: &&u64| self.entries.get(number).is_some_and(|entry| entry.state.is_ready());
+        let number = *self.active.values().find(is_ready)?;
+        Some((number, self.get_by_key(number)?))
     }
 
     /// Moves an active partition to the end of the fetch order.
     pub(crate) fn move_to_end(&mut self, number: u64) {
-        let Some(place) = self.places.get_mut(&number).filter(|place| place.turn < self.last) else { return };
-        self.awake.remove(&place.turn);
+        let Some(entry) = self.entries.get_mut(&number).filter(|entry| entry.fetch_order < self.last) else { return };
+        self.active.remove(&entry.fetch_order);
         self.last += 1;
-        place.turn = self.last;
-        self.awake.insert(place.turn, number);
+        entry.fetch_order = self.last;
+        self.active.insert(entry.fetch_order, number);
     }
 
     /// Activates the parked partitions that have been woken.
-    pub(crate) fn wake_up(&mut self) {
+    pub(crate) fn activate_woken(&mut self) {
         let woken = std::mem::take(&mut *self.woken.lock());
         for number in woken {
-            self.wake(number);
+            self.activate(number);
         }
     }
 
-    fn wake(&mut self, number: u64) {
-        if let Some(place) = self.places.get_mut(&number) {
-            place.rest = None;
-            self.awake.insert(place.turn, number);
+    fn activate(&mut self, number: u64) {
+        if let Some(entry) = self.entries.get_mut(&number) {
+            entry.parked = None;
+            self.active.insert(entry.fetch_order, number);
         }
     }
 
     /// If many partitions are active, parks those in `found` that have no data, and removes them from `found`.
     /// `consumer` is woken when one of them gets data. Paused partitions are deactivated too, until they are next
     /// accessed.
-    pub(crate) fn let_rest(&mut self, found: &mut Found, consumer: &Arc<Waiter>) {
-        if self.awake.len() <= FEW {
+    pub(crate) fn park_idle(&mut self, found: &mut FetchResults, consumer: &Arc<Waiter>) {
+        if self.active.len() <= PARKING_THRESHOLD {
             return;
         }
-        let Partitions { places, awake, woken, .. } = self;
+        let AssignedPartitions { entries, active, woken, .. } = self;
         found.retain(|(number, partition, fetched)| {
             // Do not park a partition that can get no more records, because it would be woken immediately, in a loop.
-            let is_quiet = fetched.is_empty() && fetched.stop() == Stop::End && partition.check_goes_on().is_ok();
-            let Some(place) = places.get_mut(number).filter(|_| is_quiet) else { return true };
-            awake.remove(&place.turn);
+            let is_quiet = fetched.is_empty() && fetched.stop() == FetchStop::End && partition.check_active().is_ok();
+            let Some(entry) = entries.get_mut(number).filter(|_| is_quiet) else { return true };
+            active.remove(&entry.fetch_order);
             let (waiter, woken) = (Arc::<Waiter>::default(), Arc::clone(woken));
-            let call = Call { number: *number, woken, consumer: Arc::clone(consumer) };
-            waiter.poll(&Waker::from(Arc::new(call)));
-            place.rest = Some(Parked::new(&waiter, [(Arc::clone(partition), Some(fetched))], 1));
+            let waker = PartitionWaker { number: *number, woken, consumer: Arc::clone(consumer) };
+            waiter.poll(&Waker::from(Arc::new(waker)));
+            entry.parked = Some(DelayedFetch::new(&waiter, [(Arc::clone(partition), Some(fetched))], 1));
             false
         });
-        awake.retain(|_, number| places.get(number).is_none_or(|place| !place.state.is_idle()));
+        active.retain(|_, number| entries.get(number).is_none_or(|entry| !entry.state.is_idle()));
     }
 }
 
 /// The waker of a parked partition. It queues the partition for activation and wakes the consumer.
 #[derive(Debug)]
-struct Call {
+struct PartitionWaker {
     number: u64,
     woken: Arc<Mutex<Vec<u64>>>,
     consumer: Arc<Waiter>,
 }
 
-impl Wake for Call {
+impl Wake for PartitionWaker {
     fn wake(self: Arc<Self>) {
         self.woken.lock().push(self.number); // before waking, because the consumer reads this list
         self.consumer.wake();
@@ -194,7 +194,7 @@ mod tests {
 
     const COUNT: i32 = 40;
 
-    fn with_many(config: ConsumerConfig) -> (tempfile::TempDir, Broker, Producer, Consumer) {
+    fn consumer_with_many_partitions(config: ConsumerConfig) -> (tempfile::TempDir, Broker, Producer, Consumer) {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open_with(dir.path(), BrokerConfig::new()).unwrap();
         broker.create_topic("t", COUNT, TopicConfig::new().durability(Durability::Os)).unwrap();
@@ -215,48 +215,48 @@ mod tests {
         producer.send(ProducerRecord::new("t", "v").partition(partition)).unwrap().wait().unwrap();
     }
 
-    fn polled(consumer: &mut Consumer) -> Vec<i32> {
+    fn poll_partitions(consumer: &mut Consumer) -> Vec<i32> {
         let records = consumer.poll(Duration::from_secs(20)).unwrap();
         records.iter().map(|record| record.partition()).collect()
     }
 
-    fn awake(consumer: &Consumer) -> usize {
-        consumer.local().positions().partitions.awake().count()
+    fn active(consumer: &Consumer) -> usize {
+        consumer.local().positions().partitions.active().count()
     }
 
     #[test]
     fn poll_fetches_only_partitions_with_new_data() {
-        let (_dir, _broker, producer, mut consumer) = with_many(ConsumerConfig::new());
-        assert_eq!(awake(&consumer), 0);
+        let (_dir, _broker, producer, mut consumer) = consumer_with_many_partitions(ConsumerConfig::new());
+        assert_eq!(active(&consumer), 0);
         for partition in [7, 30, 7] {
             send(&producer, partition);
-            assert_eq!(polled(&mut consumer), [partition]);
-            assert!(awake(&consumer) <= 2);
+            assert_eq!(poll_partitions(&mut consumer), [partition]);
+            assert!(active(&consumer) <= 2);
         }
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 std::thread::sleep(Duration::from_millis(20));
                 send(&producer, 39);
             });
-            assert_eq!(polled(&mut consumer), [39], "a blocked poll is woken");
+            assert_eq!(poll_partitions(&mut consumer), [39], "a blocked poll is woken");
         });
     }
 
     #[test]
     fn parked_partition_can_be_repositioned_and_paused() {
-        let (_dir, broker, producer, mut consumer) = with_many(ConsumerConfig::new());
+        let (_dir, broker, producer, mut consumer) = consumer_with_many_partitions(ConsumerConfig::new());
         send(&producer, 3);
-        assert_eq!(polled(&mut consumer), [3]);
+        assert_eq!(poll_partitions(&mut consumer), [3]);
         consumer.seek_to_beginning(&[]).unwrap();
-        assert_eq!(polled(&mut consumer), [3], "the record is delivered again after the seek");
+        assert_eq!(poll_partitions(&mut consumer), [3], "the record is delivered again after the seek");
         consumer.pause(&[name(3), name(4)]).unwrap();
         (3..6).for_each(|partition| send(&producer, partition));
-        assert_eq!(polled(&mut consumer), [5]);
+        assert_eq!(poll_partitions(&mut consumer), [5]);
         assert!(consumer.poll(Duration::ZERO).unwrap().is_empty());
         consumer.resume(&[name(4)]).unwrap();
-        assert_eq!(polled(&mut consumer), [4]);
+        assert_eq!(poll_partitions(&mut consumer), [4]);
         consumer.resume(&[name(3)]).unwrap();
-        assert_eq!(polled(&mut consumer), [3]);
+        assert_eq!(poll_partitions(&mut consumer), [3]);
         broker.delete_topic("t").unwrap();
         assert!(consumer.poll(Duration::from_secs(20)).is_err(), "a deletion is noticed");
     }
@@ -264,8 +264,8 @@ mod tests {
     #[test]
     fn fetch_min_bytes_counts_bytes_of_all_partitions() {
         let config = ConsumerConfig::new().fetch_min_bytes(150).fetch_max_wait(Duration::from_secs(600));
-        let (_dir, _broker, producer, mut consumer) = with_many(config);
+        let (_dir, _broker, producer, mut consumer) = consumer_with_many_partitions(config);
         (0..3).for_each(|partition| send(&producer, partition));
-        assert_eq!(polled(&mut consumer).len(), 3);
+        assert_eq!(poll_partitions(&mut consumer).len(), 3);
     }
 }

@@ -15,11 +15,11 @@ pub(crate) enum Position {
     Unknown,
     /// Like `Unknown`, but the reset policy must not move past this [former position](super::former), which has an
     /// optional leader epoch.
-    Left(Offset, Option<i32>),
+    Former(Offset, Option<i32>),
     /// Apply this reset policy when the position is next needed.
     Reset(AutoOffsetReset),
     /// An offset that must be validated: the log must still have the preceding record, which has this leader epoch.
-    Unchecked(Offset, i32),
+    Unvalidated(Offset, i32),
     /// The offset from which `poll` returns records, and the leader epoch of the preceding record, if it was read.
     At(Offset, Option<i32>),
 }
@@ -34,8 +34,8 @@ impl Position {
     }
 
     /// Returns whether resolving the position needs the group's committed offset.
-    pub(crate) fn is_up_to_the_group(self) -> bool {
-        matches!(self, Position::Unknown | Position::Left(..))
+    pub(crate) fn needs_committed_offset(self) -> bool {
+        matches!(self, Position::Unknown | Position::Former(..))
     }
 
     /// Returns the value to commit for this position, if it is resolved.
@@ -48,10 +48,10 @@ impl Position {
 }
 
 impl From<OffsetAndMetadata> for Position {
-    fn from(wanted: OffsetAndMetadata) -> Self {
-        match wanted.leader_epoch() {
-            Some(leader_epoch) => Position::Unchecked(wanted.offset(), leader_epoch),
-            None => Position::At(wanted.offset(), None),
+    fn from(requested: OffsetAndMetadata) -> Self {
+        match requested.leader_epoch() {
+            Some(leader_epoch) => Position::Unvalidated(requested.offset(), leader_epoch),
+            None => Position::At(requested.offset(), None),
         }
     }
 }

@@ -17,20 +17,20 @@ use crate::types::TopicPartition;
 
 impl Positions {
     /// Switches to the new partitions of recreated topics, and drops the former positions of deleted ones.
-    pub(crate) fn renew(&mut self, topics: &Topics) {
+    pub(crate) fn replace_recreated(&mut self, topics: &Topics) {
         let find = |name: &TopicPartition| topics.partition(name).ok();
-        for state in self.partitions.iter_mut().filter(|state| state.is_gone()) {
+        for state in self.partitions.iter_mut().filter(|state| state.is_deleted()) {
             if let Some(partition) = find(state.partition().name()) {
                 tracing::info!(partition = %partition.name(), "the topic was deleted and recreated; reading the new topic");
                 *state = PartitionState::new(partition, self.group.as_ref(), self.level, Position::Unknown, false);
             }
         }
-        self.left.forget_gone(find);
+        self.former.remove_deleted(find);
     }
 
     /// Fails with `InconsistentTopicId` if the topic of an assigned partition was recreated.
     pub(crate) fn check_same_topic(&self, topics: &Topics, name: &TopicPartition) -> Result<()> {
-        if is_made_anew(topics, self.get(name)?.partition()) {
+        if is_recreated(topics, self.get(name)?.partition()) {
             let topic = name.topic().to_owned();
             return Err(Error::new(ErrorKind::InconsistentTopicId { topic }).in_partition(name));
         }
@@ -39,6 +39,6 @@ impl Positions {
 }
 
 /// Returns whether `partition` was deleted and a new partition with the same name exists.
-pub(crate) fn is_made_anew(topics: &Topics, partition: &Partition) -> bool {
+pub(crate) fn is_recreated(topics: &Topics, partition: &Partition) -> bool {
     partition.check_exists().is_err() && topics.partition(partition.name()).is_ok()
 }

@@ -7,7 +7,7 @@ use super::{PartitionState, Position, Positions};
 use crate::client::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::AutoOffsetReset;
-use crate::consumer::local::context::Setup;
+use crate::consumer::local::context::ConsumerContext;
 use crate::consumer::local::subscription::Subscription;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
@@ -16,11 +16,11 @@ use crate::types::{Offset, TopicPartition};
 use crate::wait::Waiter;
 
 /// Interval between checks of whether a transaction with pending offset commits for the group has ended.
-pub(crate) const UNSTABLE_PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const UNSTABLE_RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The result of resolving all unknown positions.
 #[derive(Default)]
-pub(crate) struct Resolved {
+pub(crate) struct ResolvedPositions {
     /// Whether a position may have moved.
     pub(crate) has_moved: bool,
     /// Whether any of the partitions was created after the subscription and has no committed offset.
@@ -33,68 +33,72 @@ impl Positions {
     /// Returns whether any position is unresolved. It checks only active partitions, because parked ones always have a
     /// position.
     pub(crate) fn has_unknown(&self) -> bool {
-        self.partitions.awake().any(|state| state.position().offset().is_none())
+        self.partitions.active().any(|state| state.position().offset().is_none())
     }
 
     /// Returns whether any position still needs the group's committed offset.
-    pub(crate) fn waits_for_group(&self) -> bool {
-        self.partitions.awake().any(|state| state.position().is_up_to_the_group())
+    pub(crate) fn needs_committed_offsets(&self) -> bool {
+        self.partitions.active().any(|state| state.position().needs_committed_offset())
     }
 
     /// Resolves the position of one partition, and returns it.
     pub(in crate::consumer::local) fn resolve(
         &mut self,
-        setup: &Setup,
+        context: &ConsumerContext,
         subscription: &Subscription,
         partition: &TopicPartition,
     ) -> Result<Offset> {
-        let committed = committed_of(setup, std::slice::from_ref(partition))?.pop().flatten();
+        let committed = committed_offsets(context, std::slice::from_ref(partition))?.pop().flatten();
         let state = self.get_mut(partition)?;
         let is_new = subscription.is_older_than(state.partition());
-        let offset = state.resolve(committed, setup.config().get_auto_offset_reset(), is_new)?;
-        offset.ok_or_else(|| no_offset(vec![partition.clone()]))
+        let offset = state.resolve(committed, context.config().get_auto_offset_reset(), is_new)?;
+        offset.ok_or_else(|| no_offset_error(vec![partition.clone()]))
     }
 
     /// Resolves every unknown position. A partition that cannot be resolved does not block the others.
-    pub(in crate::consumer::local) fn resolve_all(&mut self, setup: &Setup, subscription: &Subscription) -> Resolved {
-        let unstable = unstable(setup);
+    pub(in crate::consumer::local) fn resolve_all(
+        &mut self,
+        context: &ConsumerContext,
+        subscription: &Subscription,
+    ) -> ResolvedPositions {
+        let unstable = unstable(context);
         let waits = |state: &PartitionState| {
-            state.position().is_up_to_the_group() && unstable.contains(state.partition().name())
+            state.position().needs_committed_offset() && unstable.contains(state.partition().name())
         };
-        let is_open = |state: &PartitionState| state.position().offset().is_none() && !waits(state);
-        let open = self.partitions.iter().filter(|state| is_open(state)).map(PartitionState::partition);
+        let is_unresolved = |state: &PartitionState| state.position().offset().is_none() && !waits(state);
+        let unresolved = self.partitions.iter().filter(|state| is_unresolved(state)).map(PartitionState::partition);
         let is_new = |partition: &Arc<Partition>| subscription.is_older_than(partition);
         let (names, are_new): (Vec<_>, Vec<_>) =
-            open.map(|partition| (partition.name().clone(), is_new(partition))).unzip();
+            unresolved.map(|partition| (partition.name().clone(), is_new(partition))).unzip();
         if names.is_empty() {
-            return Resolved::default();
+            return ResolvedPositions::default();
         }
-        let committed = match committed_of(setup, &names) {
+        let committed = match committed_offsets(context, &names) {
             Ok(committed) => committed,
-            Err(error) => return Resolved { failure: Some(error), ..Resolved::default() },
+            Err(error) => return ResolvedPositions { failure: Some(error), ..ResolvedPositions::default() },
         };
-        let (policy, is_by_group) = (setup.config().get_auto_offset_reset(), subscription.is_by_group());
-        let (mut without, mut has_new, mut failure) = (Vec::new(), false, None);
-        let open = self.partitions.iter_mut().filter(|state| is_open(state));
-        for ((state, committed), is_new) in open.zip(committed).zip(are_new) {
+        let (policy, is_by_group) = (context.config().get_auto_offset_reset(), subscription.is_by_group());
+        let (mut without_offset, mut has_new, mut failure) = (Vec::new(), false, None);
+        let unresolved = self.partitions.iter_mut().filter(|state| is_unresolved(state));
+        for ((state, committed), is_new) in unresolved.zip(committed).zip(are_new) {
             has_new |= is_new && committed.is_none();
             match state.resolve(committed, policy, is_new) {
                 Ok(Some(_)) => {}
-                Ok(None) => without.push(state.partition().name().clone()),
-                Err(_) if is_by_group && state.is_gone() => {}
+                Ok(None) => without_offset.push(state.partition().name().clone()),
+                Err(_) if is_by_group && state.is_deleted() => {}
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
-        let failure = failure.or_else(|| (!without.is_empty()).then(|| no_offset(without)));
-        Resolved { has_moved: true, has_new, failure }
+        let failure = failure.or_else(|| (!without_offset.is_empty()).then(|| no_offset_error(without_offset)));
+        ResolvedPositions { has_moved: true, has_new, failure }
     }
 
     /// Resolves pending seeks, so that a following commit covers the new positions. A partition that fails is not
     /// committed, and the next poll reports why.
-    pub(super) fn resolve_sought(&mut self, policy: AutoOffsetReset) {
+    pub(super) fn resolve_seeks(&mut self, policy: AutoOffsetReset) {
         let is_sought =
-            |state: &PartitionState| matches!(state.position(), Position::Reset(_) | Position::Unchecked(..));
-        if !self.partitions.awake().any(is_sought) {
+            |state: &PartitionState| matches!(state.position(), Position::Reset(_) | Position::Unvalidated(..));
+        if !self.partitions.active().any(is_sought) {
             return; // avoid `iter_mut`, which would activate the parked partitions
         }
         for state in self.partitions.iter_mut().filter(|state| is_sought(state)) {
@@ -106,12 +110,12 @@ impl Positions {
 /// Waits up to `default.api.timeout.ms` until no open transaction has a pending offset commit of the group for these
 /// partitions. `check` is called between attempts, and can end the wait with an error.
 pub(in crate::consumer::local) fn wait_until_stable(
-    setup: &Setup,
+    context: &ConsumerContext,
     partitions: &[TopicPartition],
     check: impl Fn() -> Result<()>,
 ) -> Result<()> {
-    let deadline = SystemClock.instant() + setup.config().get_default_api_timeout();
-    while let Some(partition) = unstable(setup).into_iter().find(|partition| partitions.contains(partition)) {
+    let deadline = SystemClock.instant() + context.config().get_default_api_timeout();
+    while let Some(partition) = unstable(context).into_iter().find(|partition| partitions.contains(partition)) {
         let now = SystemClock.instant();
         if deadline <= now {
             let what =
@@ -119,7 +123,7 @@ pub(in crate::consumer::local) fn wait_until_stable(
                     .to_owned();
             return Err(Error::new(ErrorKind::Timeout { what }).in_partition(&partition));
         }
-        Waiter::default().wait_until(Some(now + UNSTABLE_PAUSE));
+        Waiter::default().wait_until(Some(now + UNSTABLE_RECHECK_INTERVAL));
         check()?;
     }
     Ok(())
@@ -127,17 +131,24 @@ pub(in crate::consumer::local) fn wait_until_stable(
 
 /// Returns the partitions whose committed offsets an open transaction may change. Starting at those offsets could
 /// process records twice (KIP-447).
-fn unstable(setup: &Setup) -> HashSet<TopicPartition> {
-    setup.config().get_group_id().map(|group| setup.engine().coordinator.unstable(group)).unwrap_or_default()
+fn unstable(context: &ConsumerContext) -> HashSet<TopicPartition> {
+    context
+        .config()
+        .get_group_id()
+        .map(|group| context.engine().coordinator.unstable_partitions(group))
+        .unwrap_or_default()
 }
 
-fn committed_of(setup: &Setup, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>> {
-    match setup.config().get_group_id() {
-        Some(group) => setup.engine().coordinator.known_place(group, partitions),
+fn committed_offsets(
+    context: &ConsumerContext,
+    partitions: &[TopicPartition],
+) -> Result<Vec<Option<OffsetAndMetadata>>> {
+    match context.config().get_group_id() {
+        Some(group) => context.engine().coordinator.committed_with_placeholders(group, partitions),
         None => Ok(vec![None; partitions.len()]),
     }
 }
 
-fn no_offset(partitions: Vec<TopicPartition>) -> Error {
+fn no_offset_error(partitions: Vec<TopicPartition>) -> Error {
     Error::new(ErrorKind::NoOffsetForPartition { partitions })
 }

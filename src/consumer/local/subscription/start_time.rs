@@ -8,45 +8,47 @@
 //! remembers the earliest subscription, so that members that join later use it too.
 
 use crate::client::TopicPattern;
-use crate::consumer::mode::Mode;
+use crate::consumer::mode::SubscriptionMode;
 use crate::sync::Arc;
 use crate::topic::Partition;
 
 /// The topics or the pattern that a consumer subscribes to, each with the time at which its group first did.
 #[derive(Debug, Default)]
-pub(super) struct Since {
+pub(super) struct SubscriptionStartTimes {
     /// Sorted topic names, or the text of one pattern, each with a version of the broker's topic list.
-    wishes: Vec<(Arc<str>, u64)>,
+    entries: Vec<(Arc<str>, u64)>,
     is_pattern: bool,
 }
 
-impl Since {
+impl SubscriptionStartTimes {
     /// Creates the start times for a subscription made at `version`.
-    pub(super) fn new(mode: &Mode, topics: &[Arc<str>], version: u64) -> Self {
+    pub(super) fn new(mode: &SubscriptionMode, topics: &[Arc<str>], version: u64) -> Self {
         let pattern: Option<Arc<str>> = match mode {
-            Mode::Pattern(pattern) => Some(pattern.as_str().into()),
-            Mode::GroupPattern(pattern) => TopicPattern::new(pattern).ok().map(|pattern| pattern.as_str().into()),
-            Mode::None | Mode::Topics | Mode::Assigned => None,
+            SubscriptionMode::Pattern(pattern) => Some(pattern.as_str().into()),
+            SubscriptionMode::GroupPattern(pattern) => {
+                TopicPattern::new(pattern).ok().map(|pattern| pattern.as_str().into())
+            }
+            SubscriptionMode::None | SubscriptionMode::Topics | SubscriptionMode::Assigned => None,
         };
         let is_pattern = pattern.is_some();
-        let wishes = pattern.into_iter().chain(topics.iter().cloned()).map(|wish| (wish, version)).collect();
-        Since { wishes, is_pattern }
+        let entries = pattern.into_iter().chain(topics.iter().cloned()).map(|name| (name, version)).collect();
+        SubscriptionStartTimes { entries, is_pattern }
     }
 
     /// Returns the entries, for merging with the group's.
-    pub(super) fn wishes_mut(&mut self) -> &mut [(Arc<str>, u64)] {
-        &mut self.wishes
+    pub(super) fn entries_mut(&mut self) -> &mut [(Arc<str>, u64)] {
+        &mut self.entries
     }
 
     /// Returns whether the subscription started before `partition` was created.
     pub(super) fn is_before(&self, partition: &Partition) -> bool {
         let topic = partition.name().topic();
         let found = if self.is_pattern {
-            self.wishes.first()
+            self.entries.first()
         } else {
-            let found = self.wishes.binary_search_by(|(name, _)| (**name).cmp(topic));
-            found.ok().and_then(|index| self.wishes.get(index))
+            let found = self.entries.binary_search_by(|(name, _)| (**name).cmp(topic));
+            found.ok().and_then(|index| self.entries.get(index))
         };
-        found.is_some_and(|(_, version)| *version < partition.came_with())
+        found.is_some_and(|(_, version)| *version < partition.created_in_version())
     }
 }

@@ -20,24 +20,24 @@ fn second_member_triggers_rebalance_and_both_get_assignments() {
     let members: Vec<_> =
         leader.members.iter().map(|member| (member.member_id.as_str(), &member.metadata[..])).collect();
     assert_eq!(members, [("a", &b"range"[..]), ("b", &b"range"[..])]);
-    let calls = group.sync_all(&["b", "a"]);
-    assert_eq!((group.synced(calls[0]), group.synced(calls[1])), (&b"b"[..], &b"a"[..]));
+    let request_ids = group.sync_all(&["b", "a"]);
+    assert_eq!((group.synced(request_ids[0]), group.synced(request_ids[1])), (&b"b"[..], &b"a"[..]));
 }
 
 #[test]
 fn requests_from_an_old_generation_are_rejected() {
     let mut group = TestGroup::new();
     group.join(JoinGroup { session_timeout: 2 * REBALANCE, ..static_member("i", "z") });
-    group.pass(DELAY);
+    group.advance_time(DELAY);
     group.sync_all(&["z"]);
     let zombie = group.identity("z");
     group.join(new_member("a"));
-    group.pass(REBALANCE);
+    group.advance_time(REBALANCE);
     assert_eq!((group.state(), group.group.generation()), (CompletingRebalance, 2));
     assert_eq!(name(&group.group.heartbeat(&zombie, group.now)), "IllegalGeneration");
     assert_eq!(name(&group.group.commit(Some(&zombie), group.now)), "IllegalGeneration");
-    let call = group.sync(syncing(&zombie));
-    assert_eq!(group.outcome(call), "IllegalGeneration");
+    let request_id = group.sync(sync_request(&zombie));
+    assert_eq!(group.outcome(request_id), "IllegalGeneration");
 }
 
 #[test]
@@ -50,8 +50,8 @@ fn session_timeout_outside_bounds_is_rejected() {
         (max, "waits"),
         (max + SECOND, "InvalidSessionTimeout"),
     ] {
-        let call = group.join(JoinGroup { session_timeout, ..new_member("a") });
-        assert_eq!(group.outcome(call), expected, "{session_timeout:?}");
+        let request_id = group.join(JoinGroup { session_timeout, ..new_member("a") });
+        assert_eq!(group.outcome(request_id), expected, "{session_timeout:?}");
         group.leave(&[leaving("a")]);
     }
 }
@@ -61,8 +61,8 @@ fn join_requires_same_protocol_type_and_a_common_assignor() {
     let offering = |names: &[&str]| JoinGroup { protocols: protocols(names), ..new_member("d") };
     let mut group = TestGroup::new();
     for request in [offering(&[]), JoinGroup { protocol_type: String::new(), ..new_member("d") }] {
-        let call = group.join(request);
-        assert_eq!(group.outcome(call), "InconsistentGroupProtocol", "an empty group must reject it too");
+        let request_id = group.join(request);
+        assert_eq!(group.outcome(request_id), "InconsistentGroupProtocol", "an empty group must reject it too");
     }
     group.join(JoinGroup { protocols: protocols(&["range", "sticky"]), ..new_member("a") });
     group.join(JoinGroup { protocols: protocols(&["sticky", "mine"]), ..new_member("b") });
@@ -72,8 +72,8 @@ fn join_requires_same_protocol_type_and_a_common_assignor() {
         (JoinGroup { protocol_type: "connect".to_owned(), ..offering(&["sticky"]) }, "InconsistentGroupProtocol"),
         (offering(&["mine", "sticky", "sticky"]), "waits"),
     ] {
-        let call = group.join(request.clone());
-        assert_eq!(group.outcome(call), expected, "{request:?}");
+        let request_id = group.join(request.clone());
+        assert_eq!(group.outcome(request_id), expected, "{request:?}");
     }
 }
 
@@ -91,47 +91,47 @@ fn most_preferred_assignor_wins_and_leader_breaks_ties() {
         let join = |(number, names): (usize, &&[&str])| {
             group.join(JoinGroup { protocols: protocols(names), ..new_member(&format!("m{number}")) })
         };
-        let calls: Vec<_> = offers.iter().enumerate().map(join).collect();
-        group.pass(2 * DELAY);
-        assert_eq!(group.joined(calls[0]).protocol.as_deref(), Some(expected), "{offers:?}");
-        assert!(group.joined(calls[0]).members.iter().all(|member| member.metadata == expected.as_bytes()));
+        let request_ids: Vec<_> = offers.iter().enumerate().map(join).collect();
+        group.advance_time(2 * DELAY);
+        assert_eq!(group.joined(request_ids[0]).protocol.as_deref(), Some(expected), "{offers:?}");
+        assert!(group.joined(request_ids[0]).members.iter().all(|member| member.metadata == expected.as_bytes()));
     }
 }
 
 #[test]
 fn first_member_stays_leader_until_it_leaves() {
     let mut group = TestGroup::stable(&["b", "a", "c"]);
-    let calls = group.join_all(&["b", "a", "c"]);
-    assert_eq!(group.joined(calls[1]).leader, "b");
+    let request_ids = group.join_all(&["b", "a", "c"]);
+    assert_eq!(group.joined(request_ids[1]).leader, "b");
     group.sync_all(&["a", "b", "c"]);
     group.leave(&[leaving("b")]);
-    let calls = group.join_all(&["c", "a"]);
-    assert_eq!(group.joined(calls[0]).leader, "a");
+    let request_ids = group.join_all(&["c", "a"]);
+    assert_eq!(group.joined(request_ids[0]).leader, "a");
 }
 
 #[test]
 fn join_beyond_max_size_is_rejected() {
-    let mut group = limited(2);
-    let calls = ["a", "b", "c"].map(|id| group.join(new_member(id)));
-    assert_eq!(calls.map(|call| group.outcome(call)), ["waits", "waits", "GroupMaxSizeReached"]);
-    group.pass(2 * DELAY);
+    let mut group = group_with_max_size(2);
+    let request_ids = ["a", "b", "c"].map(|id| group.join(new_member(id)));
+    assert_eq!(request_ids.map(|request_id| group.outcome(request_id)), ["waits", "waits", "GroupMaxSizeReached"]);
+    group.advance_time(2 * DELAY);
     assert_eq!(group.state(), CompletingRebalance);
     for state in [CompletingRebalance, Stable] {
         assert_eq!(group.state(), state);
-        let calls = [group.join(new_member("c")), group.join(known_member("b"))];
-        assert_eq!(calls.map(|call| group.outcome(call)), ["GroupMaxSizeReached", "ok"], "{state}");
+        let request_ids = [group.join(new_member("c")), group.join(known_member("b"))];
+        assert_eq!(request_ids.map(|request_id| group.outcome(request_id)), ["GroupMaxSizeReached", "ok"], "{state}");
         group.sync_all(&["a", "b"]);
     }
 }
 
 #[test]
 fn static_member_can_rejoin_a_full_group() {
-    let mut group = limited(1);
+    let mut group = group_with_max_size(1);
     group.join(static_member("i", "a"));
-    group.pass(DELAY);
+    group.advance_time(DELAY);
     group.sync_all(&["a"]);
-    let call = group.join(static_member("i", "b"));
-    assert_eq!(group.outcome(call), "ok");
+    let request_id = group.join(static_member("i", "b"));
+    assert_eq!(group.outcome(request_id), "ok");
 }
 
 #[test]
@@ -141,26 +141,29 @@ fn oversized_group_keeps_the_members_that_rejoin_first() {
     let recorded = group.recorded.clone().unwrap();
     group.group = ClassicGroup::restore(&config, &recorded, group.now, |_| false);
     assert_eq!(group.state(), PreparingRebalance);
-    let calls = group.join_all(&["c", "a", "b"]);
-    let outcomes: Vec<_> = calls.iter().map(|call| group.outcome(*call)).collect();
+    let request_ids = group.join_all(&["c", "a", "b"]);
+    let outcomes: Vec<_> = request_ids.iter().map(|request_id| group.outcome(*request_id)).collect();
     assert_eq!(outcomes, ["ok", "ok", "GroupMaxSizeReached"]);
-    assert_eq!(group.joined(calls[1]).members.len(), 2);
+    assert_eq!(group.joined(request_ids[1]).members.len(), 2);
 }
 
-fn limited(size_max: usize) -> TestGroup {
+fn group_with_max_size(size_max: usize) -> TestGroup {
     TestGroup::with_config(ClassicConfig { size_max, ..(*TestGroup::new().config).clone() })
 }
 
 #[test]
 fn repeated_join_or_sync_supersedes_the_waiting_request() {
     let mut group = TestGroup::stable(&["a", "b"]);
-    let calls = group.join_all(&["a", "a"]);
-    assert_eq!((group.outcome(calls[0]).as_str(), group.outcome(calls[1]).as_str()), ("RebalanceInProgress", "waits"));
+    let request_ids = group.join_all(&["a", "a"]);
+    assert_eq!(
+        (group.outcome(request_ids[0]).as_str(), group.outcome(request_ids[1]).as_str()),
+        ("RebalanceInProgress", "waits")
+    );
     group.join_all(&["b"]);
-    assert_eq!(group.outcome(calls[1]), "ok");
-    let calls = group.sync_all(&["b", "b", "a"]);
-    assert_eq!(group.outcome(calls[0]), "RebalanceInProgress");
-    assert_eq!(group.synced(calls[1]), b"b");
+    assert_eq!(group.outcome(request_ids[1]), "ok");
+    let request_ids = group.sync_all(&["b", "b", "a"]);
+    assert_eq!(group.outcome(request_ids[0]), "RebalanceInProgress");
+    assert_eq!(group.synced(request_ids[1]), b"b");
 }
 
 #[test]
@@ -187,30 +190,30 @@ fn batch_leave_triggers_a_single_rebalance() {
 
 #[test]
 fn pending_member_leaves_without_triggering_a_rebalance() {
-    let announced = JoinGroup { requires_known_member_id: true, ..new_member("b") };
+    let pending_member = JoinGroup { requires_known_member_id: true, ..new_member("b") };
     let mut group = TestGroup::new();
-    group.join(announced.clone());
+    group.join(pending_member.clone());
     assert!(!group.group.is_unused());
     assert_eq!(name(&group.leave(&[leaving("b")])[0]), "ok");
     assert!(group.group.is_unused());
 
     let mut group = TestGroup::stable(&["a"]);
-    group.join(announced.clone());
+    group.join(pending_member.clone());
     group.leave(&[leaving("b")]);
     assert_eq!(group.state(), Stable);
-    group.join(announced);
-    let call = group.join_all(&["a"])[0];
-    assert_eq!(group.outcome(call), "waits");
+    group.join(pending_member);
+    let request_id = group.join_all(&["a"])[0];
+    assert_eq!(group.outcome(request_id), "waits");
     group.leave(&[leaving("b")]);
-    assert_eq!(group.outcome(call), "ok");
+    assert_eq!(group.outcome(request_id), "ok");
 }
 
 #[test]
 fn generation_wraps_to_one_after_i32_max() {
     let mut group = TestGroup::stable(&["a"]);
     group.group.generation = i32::MAX;
-    let call = group.join_all(&["a"])[0];
-    assert_eq!(group.joined(call).generation, 1);
+    let request_id = group.join_all(&["a"])[0];
+    assert_eq!(group.joined(request_id).generation, 1);
 }
 
 #[test]
@@ -218,7 +221,7 @@ fn member_omitted_by_the_leader_gets_an_empty_assignment() {
     let mut group = TestGroup::completing(&["a", "b"]);
     let follower = group.sync_all(&["b"])[0];
     let assignments = vec![("a".to_owned(), vec![1]), ("z".to_owned(), vec![2])];
-    let leader = group.sync(SyncGroup { assignments, ..syncing(&group.identity("a")) });
+    let leader = group.sync(SyncGroup { assignments, ..sync_request(&group.identity("a")) });
     assert_eq!((group.synced(leader), group.synced(follower)), (&[1][..], &[][..]));
 }
 
@@ -233,8 +236,8 @@ fn sync_with_mismatched_protocol_is_rejected() {
     ] {
         let protocol_type = protocol_type.map(str::to_owned);
         let protocol = protocol.map(str::to_owned);
-        let call = group.sync(SyncGroup { protocol_type, protocol, ..syncing(&group.identity("a")) });
-        assert_eq!(group.outcome(call), expected);
+        let request_id = group.sync(SyncGroup { protocol_type, protocol, ..sync_request(&group.identity("a")) });
+        assert_eq!(group.outcome(request_id), expected);
     }
 }
 
@@ -243,14 +246,14 @@ fn closing_the_group_fails_waiting_requests() {
     let mut group = TestGroup::completing(&["a", "b"]);
     let sync = group.sync_all(&["b"])[0];
     let effects = group.group.close();
-    group.settle(effects);
+    group.apply_effects(effects);
     assert_eq!(group.outcome(sync), "CoordinatorNotAvailable");
     let mut group = TestGroup::new();
     let join = group.join(new_member("a"));
     let effects = group.group.close();
-    group.settle(effects);
+    group.apply_effects(effects);
     assert_eq!(group.outcome(join), "CoordinatorNotAvailable");
-    group.pass(10 * SESSION);
+    group.advance_time(10 * SESSION);
     assert_eq!(group.state(), ClassicState::Dead);
 }
 
@@ -258,17 +261,17 @@ fn closing_the_group_fails_waiting_requests() {
 fn join_exceeding_subscription_size_limit_fails_only_that_member() {
     let config = ClassicConfig { subscriptions_len_max: 2 * "range".len(), ..(*TestGroup::new().config).clone() };
     let mut group = TestGroup::with_config(config);
-    let calls = ["a", "b", "c"].map(|id| group.join(new_member(id)));
+    let request_ids = ["a", "b", "c"].map(|id| group.join(new_member(id)));
     while group.state() == PreparingRebalance {
-        group.pass(DELAY);
+        group.advance_time(DELAY);
     }
-    assert_eq!(calls.map(|call| group.outcome(call)), ["ok", "ok", "SubscriptionsTooLarge"]);
+    assert_eq!(request_ids.map(|request_id| group.outcome(request_id)), ["ok", "ok", "SubscriptionsTooLarge"]);
     group.sync_all(&["a", "b"]);
-    let call = group.join(new_member("c"));
-    assert_eq!((group.outcome(call).as_str(), group.state()), ("SubscriptionsTooLarge", Stable));
-    let call = group.join_all(&["a"])[0];
-    assert_eq!(group.outcome(call), "waits", "an existing member must be able to rejoin");
+    let request_id = group.join(new_member("c"));
+    assert_eq!((group.outcome(request_id).as_str(), group.state()), ("SubscriptionsTooLarge", Stable));
+    let request_id = group.join_all(&["a"])[0];
+    assert_eq!(group.outcome(request_id), "waits", "an existing member must be able to rejoin");
     group.leave(&[leaving("b")]);
-    let call = group.join(new_member("c"));
-    assert_eq!(group.outcome(call), "waits", "the join must fit after a member has left");
+    let request_id = group.join(new_member("c"));
+    assert_eq!(group.outcome(request_id), "waits", "the join must fit after a member has left");
 }

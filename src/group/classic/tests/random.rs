@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::client::Kind::{Announced, Plain, Static};
+use super::client::ClientKind::{Dynamic, Static, TwoStepJoin};
 use super::test_group::*;
-use super::world::World;
+use super::world::GroupModel;
 use crate::group::classic::ClassicConfig;
 use crate::group::classic::ClassicState::{CompletingRebalance, Stable};
 use crate::group::event::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
@@ -15,17 +15,17 @@ use crate::group::event::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// [`World`] checks the invariants after every step.
+    /// [`GroupModel`] checks the invariants after every step.
     #[test]
     fn many_members_keep_invariants_and_converge(steps in prop::collection::vec((any::<prop::sample::Index>(), 0..8), 0..150)) {
-        let mut world = World::new(&[Plain, Plain, Plain, Announced, Announced, Static, Static], 1000, None);
+        let mut world = GroupModel::new(&[Dynamic, Dynamic, Dynamic, TwoStepJoin, TwoStepJoin, Static, Static], 1000, None);
         for (choice, luck) in steps {
             let action = *choice.get(&world.actions());
             world.step(action, luck == 0).map_err(TestCaseError::fail)?;
         }
         let mut steps = 0;
-        while !world.is_settled(u8::MAX) {
-            world.step(world.sensible(u8::MAX), false).map_err(TestCaseError::fail)?;
+        while !world.has_converged(u8::MAX) {
+            world.step(world.progress_action(u8::MAX), false).map_err(TestCaseError::fail)?;
             steps += 1;
             prop_assert!(steps < 1000, "the group never converges: {world:#?}");
         }
@@ -37,39 +37,39 @@ proptest! {
         let mut calls = Vec::new();
         for event in events {
             match event {
-                Event::Join(request) => calls.push(group.join(JoinGroup { fresh_id: fresh_id(&group), ..request })),
-                Event::Sync(request) => calls.push(group.sync(request)),
-                Event::Heartbeat(member) => _ = group.group.heartbeat(&member, group.now),
-                Event::Commit(member) => _ = group.group.commit(member.as_ref(), group.now),
-                Event::Leave(leaving) => _ = group.leave(&leaving),
-                Event::Pass(seconds) => group.pass(seconds * SECOND),
-                Event::Fail(is_failing) => group.is_failing = is_failing,
+                RandomEvent::Join(request) => calls.push(group.join(JoinGroup { new_member_id: fresh_id(&group), ..request })),
+                RandomEvent::Sync(request) => calls.push(group.sync(request)),
+                RandomEvent::Heartbeat(member) => _ = group.group.heartbeat(&member, group.now),
+                RandomEvent::Commit(member) => _ = group.group.commit(member.as_ref(), group.now),
+                RandomEvent::Leave(leaving) => _ = group.leave(&leaving),
+                RandomEvent::AdvanceTime(seconds) => group.advance_time(seconds * SECOND),
+                RandomEvent::Fail(is_failing) => group.is_failing = is_failing,
             }
             check(&group)?;
         }
         let effects = group.group.close();
-        group.settle(effects);
-        prop_assert!(calls.iter().all(|call| group.answers.contains_key(call)));
+        group.apply_effects(effects);
+        prop_assert!(calls.iter().all(|call| group.responses.contains_key(call)));
     }
 }
 
 fn fresh_id(group: &TestGroup) -> String {
-    let is_known = |id: &String| group.group.members.get(id).is_some() || group.group.pending.contains_key(id);
+    let is_known = |id: &String| group.group.members.get(id).is_some() || group.group.pending_members.contains_key(id);
     (0..).map(|number| format!("m{number}")).find(|id| !is_known(id)).unwrap()
 }
 
 /// Checks the group's running counts and its timer bound, and that all members support the chosen assignor.
 fn check(group: &TestGroup) -> Result<(), TestCaseError> {
     let members: Vec<_> = group.group.members.iter().collect();
-    let joining = members.iter().filter(|member| member.joining.is_some()).count();
-    prop_assert_eq!(group.group.members.joining(), joining);
+    let joining = members.iter().filter(|member| member.awaiting_join.is_some()).count();
+    prop_assert_eq!(group.group.members.awaiting_join_count(), joining);
     let mut offers: BTreeMap<&str, usize> = BTreeMap::new();
     for protocol in members.iter().flat_map(|member| &member.protocols) {
         *offers.entry(&protocol.name).or_default() += 1;
     }
-    for name in NAMES {
+    for name in ASSIGNOR_NAMES {
         let is_common = offers.get(name).copied().unwrap_or(0) == members.len();
-        prop_assert_eq!(group.group.members.have_in_common(&protocols(&[name])), is_common);
+        prop_assert_eq!(group.group.members.all_support_any(&protocols(&[name])), is_common);
     }
     if let CompletingRebalance | Stable = group.state() {
         prop_assert!(members.iter().all(|member| !member.metadata(group.group.protocol.as_deref()).is_empty()));
@@ -81,29 +81,29 @@ fn check(group: &TestGroup) -> Result<(), TestCaseError> {
 }
 
 #[derive(Clone, Debug)]
-enum Event {
+enum RandomEvent {
     Join(JoinGroup),
     Sync(SyncGroup),
     Heartbeat(MemberIdentity),
     Commit(Option<MemberIdentity>),
     Leave(Vec<LeavingMember>),
-    Pass(u32),
+    AdvanceTime(u32),
     Fail(bool),
 }
 
-const NAMES: [&str; 3] = ["range", "sticky", "mine"];
+const ASSIGNOR_NAMES: [&str; 3] = ["range", "sticky", "mine"];
 
-fn event() -> impl Strategy<Value = Event> {
+fn event() -> impl Strategy<Value = RandomEvent> {
     let id = || (0..8).prop_map(|number| format!("m{number}"));
     let instance_id = || prop::option::weighted(0.3, (0..2).prop_map(|number| format!("i{number}")));
     let identity = move || {
         let identity = |(member_id, instance_id, generation)| MemberIdentity { member_id, instance_id, generation };
         (id(), instance_id(), -1..8).prop_map(identity)
     };
-    let names = prop::sample::subsequence(NAMES.to_vec(), 0..4).prop_shuffle();
+    let names = prop::sample::subsequence(ASSIGNOR_NAMES.to_vec(), 0..4).prop_shuffle();
     let joiner = (prop::option::of(id()), instance_id(), any::<bool>(), names, 1u32..400, 0u32..400);
     let join = joiner.prop_map(|(member_id, instance_id, requires_known_member_id, names, session, rebalance)| {
-        Event::Join(JoinGroup {
+        RandomEvent::Join(JoinGroup {
             member_id,
             instance_id,
             requires_known_member_id,
@@ -117,11 +117,11 @@ fn event() -> impl Strategy<Value = Event> {
     let leaving = leaving.prop_map(|(member_id, instance_id)| LeavingMember { member_id, instance_id });
     prop_oneof![
         6 => join,
-        4 => identity().prop_map(|member| Event::Sync(syncing(&member))),
-        2 => identity().prop_map(Event::Heartbeat),
-        1 => prop::option::of(identity()).prop_map(Event::Commit),
-        1 => prop::collection::vec(leaving, 0..3).prop_map(Event::Leave),
-        2 => (0u32..200).prop_map(Event::Pass),
-        1 => any::<bool>().prop_map(Event::Fail),
+        4 => identity().prop_map(|member| RandomEvent::Sync(sync_request(&member))),
+        2 => identity().prop_map(RandomEvent::Heartbeat),
+        1 => prop::option::of(identity()).prop_map(RandomEvent::Commit),
+        1 => prop::collection::vec(leaving, 0..3).prop_map(RandomEvent::Leave),
+        2 => (0u32..200).prop_map(RandomEvent::AdvanceTime),
+        1 => any::<bool>().prop_map(RandomEvent::Fail),
     ]
 }

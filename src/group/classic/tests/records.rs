@@ -19,7 +19,7 @@ fn restart(group: &mut TestGroup, gone: &[&str]) {
 fn group_is_recorded_when_it_becomes_stable() {
     let mut group = TestGroup::completing(&["a", "b"]);
     assert_eq!(group.recorded, None);
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     group.sync_all(&["a", "b"]);
     let recorded = group.recorded.as_deref().unwrap();
     let names = (recorded.protocol_type.as_str(), recorded.protocol.as_deref(), recorded.leader.as_deref());
@@ -36,13 +36,13 @@ fn group_is_recorded_when_it_becomes_stable() {
 fn remote_members_continue_after_restart_without_rebalance() {
     let mut group = TestGroup::stable(&["a", "b"]);
     let before = group.group.metadata();
-    group.pass(SESSION - SECOND);
+    group.advance_time(SESSION - SECOND);
     restart(&mut group, &[]);
     assert_eq!((group.state(), group.group.metadata()), (Stable, before));
-    group.pass(SESSION - SECOND);
+    group.advance_time(SESSION - SECOND);
     group.heartbeat("a").unwrap();
-    let call = group.sync_all(&["b"])[0];
-    assert_eq!(group.synced(call), b"b");
+    let request_id = group.sync_all(&["b"])[0];
+    assert_eq!(group.synced(request_id), b"b");
     assert_eq!(group.state(), Stable, "the restart must restart the sessions");
 }
 
@@ -50,14 +50,14 @@ fn remote_members_continue_after_restart_without_rebalance() {
 fn in_process_members_are_removed_after_restart() {
     let mut group = TestGroup::stable(&["a", "b"]);
     restart(&mut group, &["a"]);
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     assert_eq!((group.state(), group.notified.clone()), (PreparingRebalance, vec!["a".to_owned(), "b".to_owned()]));
-    let call = group.join_all(&["b"])[0];
-    assert_eq!((group.joined(call).leader.as_str(), group.joined(call).members.len()), ("b", 1));
+    let request_id = group.join_all(&["b"])[0];
+    assert_eq!((group.joined(request_id).leader.as_str(), group.joined(request_id).members.len()), ("b", 1));
 
     let mut group = TestGroup::stable(&["a", "b"]);
     restart(&mut group, &["a", "b"]);
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     assert_eq!(group.state(), Empty);
     assert_eq!(
         group.recorded.as_deref(),
@@ -70,15 +70,15 @@ fn in_process_members_are_removed_after_restart() {
 fn failed_assignment_write_fails_syncs_and_rebalances() {
     let mut group = TestGroup::completing(&["a", "b"]);
     group.is_failing = true;
-    let calls = group.sync_all(&["b", "a"]);
-    assert!(calls.iter().all(|call| group.outcome(*call) == "Unwritten"));
+    let request_ids = group.sync_all(&["b", "a"]);
+    assert!(request_ids.iter().all(|request_id| group.outcome(*request_id) == "Unwritten"));
     assert_eq!((group.state(), group.recorded.as_ref()), (PreparingRebalance, None));
     assert_eq!(group.notified, ["a", "b"]);
     group.is_failing = false;
-    let calls = group.join_all(&["a", "b"]);
-    assert_eq!(group.joined(calls[0]).generation, 2);
-    let calls = group.sync_all(&["a", "b"]);
-    assert_eq!(group.synced(calls[1]), b"b");
+    let request_ids = group.join_all(&["a", "b"]);
+    assert_eq!(group.joined(request_ids[0]).generation, 2);
+    let request_ids = group.sync_all(&["a", "b"]);
+    assert_eq!(group.synced(request_ids[1]), b"b");
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn group_becomes_empty_even_if_the_write_fails() {
     assert_eq!((group.state(), group.group.generation()), (Empty, 2));
     restart(&mut group, &[]);
     assert_eq!(group.state(), Stable);
-    group.pass(SESSION);
+    group.advance_time(SESSION);
     assert_eq!(group.state(), Empty, "the session of the restored member must expire");
 }
 
@@ -117,11 +117,11 @@ fn inconsistent_record_restores_to_a_working_group() {
     ] {
         group.recorded = Some(odd.clone().into());
         restart(&mut group, &[]);
-        group.pass(SESSION);
+        group.advance_time(SESSION);
         assert_eq!(group.state(), Empty, "{odd:?}");
-        let call = group.join(new_member("c"));
-        group.pass(DELAY);
-        assert!(group.joined(call).generation > 0);
+        let request_id = group.join(new_member("c"));
+        group.advance_time(DELAY);
+        assert!(group.joined(request_id).generation > 0);
         group.sync_all(&["c"]);
         assert_eq!(group.state(), Stable);
     }
@@ -131,10 +131,10 @@ fn inconsistent_record_restores_to_a_working_group() {
 fn group_is_unused_until_its_first_generation() {
     let group = TestGroup::new();
     assert!(group.group.is_unused());
-    assert_eq!((group.group.generation(), group.group.since(), group.group.next_deadline()), (0, None, None));
+    assert_eq!((group.group.generation(), group.group.state_timestamp(), group.group.next_deadline()), (0, None, None));
     let group = TestGroup::stable(&["a"]);
     assert!(!group.group.is_unused());
-    assert_eq!(group.group.since(), Some(group.now.timestamp));
+    assert_eq!(group.group.state_timestamp(), Some(group.now.timestamp));
     assert_eq!(group.group.subscriptions().collect::<Vec<_>>(), [b"range"]);
     assert_eq!(group.group.protocol_type(), "consumer");
 }
@@ -153,12 +153,12 @@ fn state_names_match_kafka() {
 fn static_member_keeps_its_old_id_if_the_write_fails() {
     let mut group = TestGroup::new();
     group.join(static_member("i", "a"));
-    group.pass(DELAY);
+    group.advance_time(DELAY);
     group.sync_all(&["a"]);
     let before = group.group.metadata();
     group.is_failing = true;
-    let call = group.join(JoinGroup { protocols: protocols(&["range", "sticky"]), ..static_member("i", "b") });
-    assert_eq!(group.outcome(call), "Unwritten");
+    let request_id = group.join(JoinGroup { protocols: protocols(&["range", "sticky"]), ..static_member("i", "b") });
+    assert_eq!(group.outcome(request_id), "Unwritten");
     assert_eq!((group.state(), group.group.metadata()), (Stable, before));
     group.heartbeat("a").unwrap();
     assert_eq!(name(&group.heartbeat("b")), "UnknownMemberId");

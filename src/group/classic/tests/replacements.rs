@@ -9,7 +9,7 @@ fn stable() -> TestGroup {
     let mut group = TestGroup::new();
     group.join(static_member("i", "a"));
     group.join(static_member("j", "b"));
-    group.pass(2 * DELAY);
+    group.advance_time(2 * DELAY);
     group.sync_all(&["a", "b"]);
     assert_eq!(group.state(), Stable);
     group.notified.clear();
@@ -23,10 +23,10 @@ fn with_instance(group: &TestGroup, id: &str, instance_id: &str) -> MemberIdenti
 #[test]
 fn static_follower_rejoins_without_a_rebalance() {
     let mut group = stable();
-    group.pass(SESSION - SECOND);
+    group.advance_time(SESSION - SECOND);
     group.heartbeat("a").unwrap();
-    let call = group.join(static_member("j", "c"));
-    let joined = group.joined(call).clone();
+    let request_id = group.join(static_member("j", "c"));
+    let joined = group.joined(request_id).clone();
     assert_eq!((joined.member_id.as_str(), joined.generation, joined.leader.as_str()), ("c", 1, "a"));
     assert_eq!((joined.skip_assignment, joined.members.len()), (false, 0));
     assert_eq!(
@@ -37,28 +37,28 @@ fn static_follower_rejoins_without_a_rebalance() {
     assert_eq!(group.recorded.as_deref(), Some(&group.group.metadata()));
     let sync = group.sync_all(&["c"])[0];
     assert_eq!(group.synced(sync), b"b", "the new member id must inherit the assignment");
-    group.pass(SECOND * 2);
+    group.advance_time(SECOND * 2);
     assert_eq!(group.state(), Stable, "the new member id must get a new session");
 }
 
 #[test]
 fn rejoining_static_leader_skips_the_assignment() {
     let mut group = stable();
-    let call = group.join(static_member("i", "c"));
-    let joined = group.joined(call);
+    let request_id = group.join(static_member("i", "c"));
+    let joined = group.joined(request_id);
     assert_eq!((joined.leader.as_str(), joined.skip_assignment, joined.members.len()), ("c", true, 2));
 
     let mut group = stable();
-    let call = group.join(JoinGroup { understands_skipping: false, ..static_member("i", "c") });
-    let joined = group.joined(call);
+    let request_id = group.join(JoinGroup { supports_skip_assignment: false, ..static_member("i", "c") });
+    let joined = group.joined(request_id);
     assert_eq!(
         (joined.leader.as_str(), joined.skip_assignment, joined.members.len()),
         ("a", false, 0),
         "a client without KIP-814 must be treated as a follower"
     );
-    let call = group.join(JoinGroup { instance_id: Some("i".to_owned()), ..known_member("c") });
+    let request_id = group.join(JoinGroup { instance_id: Some("i".to_owned()), ..known_member("c") });
     assert_eq!(
-        (group.outcome(call).as_str(), group.state()),
+        (group.outcome(request_id).as_str(), group.state()),
         ("waits", PreparingRebalance),
         "the member must still be the leader"
     );
@@ -71,7 +71,7 @@ fn replaced_member_is_fenced_in_every_request() {
     let old = with_instance(&group, "b", "j");
     assert_eq!(name(&group.group.heartbeat(&old, group.now)), "FencedInstanceId");
     assert_eq!(name(&group.group.commit(Some(&old), group.now)), "FencedInstanceId");
-    let sync = group.sync(syncing(&old));
+    let sync = group.sync(sync_request(&old));
     let join = group.join(JoinGroup { instance_id: Some("j".to_owned()), ..known_member("b") });
     assert_eq!((group.outcome(sync).as_str(), group.outcome(join).as_str()), ("FencedInstanceId", "FencedInstanceId"));
     let left = LeavingMember { member_id: Some("b".to_owned()), instance_id: Some("j".to_owned()) };
@@ -107,35 +107,35 @@ fn static_rejoin_rebalances_if_the_chosen_assignor_changes() {
     let mut group = TestGroup::new();
     group.join(offering(&["range", "sticky"], static_member("i", "a")));
     group.join(offering(&["range", "sticky"], static_member("j", "b")));
-    group.pass(2 * DELAY);
+    group.advance_time(2 * DELAY);
     group.sync_all(&["a", "b"]);
-    let call = group.join(offering(&["sticky", "range"], static_member("j", "c")));
+    let request_id = group.join(offering(&["sticky", "range"], static_member("j", "c")));
     assert_eq!(
-        (group.outcome(call).as_str(), group.state()),
+        (group.outcome(request_id).as_str(), group.state()),
         ("ok", Stable),
         "the leader's preference must still break the tie"
     );
-    let call = group.join(offering(&["sticky"], static_member("j", "d")));
-    assert_eq!((group.outcome(call).as_str(), group.state()), ("waits", PreparingRebalance));
+    let request_id = group.join(offering(&["sticky"], static_member("j", "d")));
+    assert_eq!((group.outcome(request_id).as_str(), group.state()), ("waits", PreparingRebalance));
 }
 
 #[test]
 fn static_member_is_removed_when_its_session_expires() {
     let mut group = stable();
-    group.pass(SESSION - SECOND);
+    group.advance_time(SESSION - SECOND);
     group.heartbeat("a").unwrap();
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     assert_eq!(group.state(), PreparingRebalance);
-    let call = group.join(JoinGroup { instance_id: Some("j".to_owned()), ..known_member("b") });
-    assert_eq!(group.outcome(call), "UnknownMemberId");
+    let request_id = group.join(JoinGroup { instance_id: Some("j".to_owned()), ..known_member("b") });
+    assert_eq!(group.outcome(request_id), "UnknownMemberId");
 }
 
 #[test]
 fn static_member_can_be_removed_by_instance_id() {
     let mut group = stable();
     let instance = |id: &str| LeavingMember { member_id: None, instance_id: Some(id.to_owned()) };
-    let nobody = LeavingMember { member_id: None, instance_id: None };
-    let results = group.leave(&[instance("j"), instance("k"), nobody]);
+    let without_ids = LeavingMember { member_id: None, instance_id: None };
+    let results = group.leave(&[instance("j"), instance("k"), without_ids]);
     assert_eq!(results.iter().map(name).collect::<Vec<_>>(), ["ok", "UnknownMemberId", "UnknownMemberId"]);
     assert_eq!((group.state(), group.notified.clone()), (PreparingRebalance, vec!["b".to_owned(), "a".to_owned()]));
 }
@@ -147,7 +147,7 @@ fn join_with_mismatched_member_and_instance_id_is_rejected() {
     for (id, instance_id, expected) in
         [("a", "j", "FencedInstanceId"), ("a", "k", "UnknownMemberId"), ("d", "k", "UnknownMemberId")]
     {
-        let call = group.join(JoinGroup { instance_id: Some(instance_id.to_owned()), ..known_member(id) });
-        assert_eq!(group.outcome(call), expected, "{id} as {instance_id}");
+        let request_id = group.join(JoinGroup { instance_id: Some(instance_id.to_owned()), ..known_member(id) });
+        assert_eq!(group.outcome(request_id), expected, "{id} as {instance_id}");
     }
 }

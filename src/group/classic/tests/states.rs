@@ -29,22 +29,22 @@ fn group_in(state: ClassicState) -> TestGroup {
 }
 
 /// One table cell: the state before the request, the expected outcome, and the state afterwards.
-type Cell = (ClassicState, &'static str, ClassicState);
+type Transition = (ClassicState, &'static str, ClassicState);
 
-fn check(request: &str, cells: [Cell; 5], ask: impl Fn(&mut TestGroup) -> String) {
+fn check(request: &str, cells: [Transition; 5], send: impl Fn(&mut TestGroup) -> String) {
     assert_eq!(cells.map(|(state, ..)| state), [Empty, PreparingRebalance, CompletingRebalance, Stable, Dead]);
     for (state, expected, next) in cells {
         let mut group = group_in(state);
         assert_eq!(group.state(), state);
-        let outcome = ask(&mut group);
+        let outcome = send(&mut group);
         assert_eq!((outcome.as_str(), group.state()), (expected, next), "{request} in {state}");
     }
 }
 
 fn join(request: JoinGroup) -> impl Fn(&mut TestGroup) -> String {
     move |group| {
-        let call = group.join(request.clone());
-        group.outcome(call)
+        let request_id = group.join(request.clone());
+        group.outcome(request_id)
     }
 }
 
@@ -91,18 +91,18 @@ fn join_group_outcome_in_each_state() {
         (Dead, "CoordinatorNotAvailable", Dead),
     ];
     check("an unknown member's JoinGroup", cells, join(known_member("z")));
-    let announced = JoinGroup { requires_known_member_id: true, ..new_member("d") };
+    let pending_member = JoinGroup { requires_known_member_id: true, ..new_member("d") };
     let cells = [Empty, PreparingRebalance, CompletingRebalance, Stable, Dead]
         .map(|state| (state, if state == Dead { "CoordinatorNotAvailable" } else { "MemberIdRequired" }, state));
-    check("JoinGroup of a new member that supports KIP-394", cells, join(announced));
+    check("JoinGroup of a new member that supports KIP-394", cells, join(pending_member));
 }
 
 #[test]
 fn sync_group_outcome_in_each_state() {
     let sync = |id: &'static str| {
         move |group: &mut TestGroup| {
-            let call = group.sync(syncing(&group.identity(id)));
-            group.outcome(call)
+            let request_id = group.sync(sync_request(&group.identity(id)));
+            group.outcome(request_id)
         }
     };
     let cells = [
@@ -196,7 +196,7 @@ fn instance_member_and_generation_are_checked_in_this_order() {
             MemberIdentity { member_id: member_id.to_owned(), instance_id: instance_id.map(str::to_owned), generation };
         assert_eq!(name(&group.group.heartbeat(&member, group.now)), expected, "heartbeat of {member:?}");
         let expected = if expected == "ok" { "InconsistentGroupProtocol" } else { expected };
-        let call = group.sync(SyncGroup { protocol_type: Some("connect".to_owned()), ..syncing(&member) });
-        assert_eq!(group.outcome(call), expected, "sync of {member:?}");
+        let request_id = group.sync(SyncGroup { protocol_type: Some("connect".to_owned()), ..sync_request(&member) });
+        assert_eq!(group.outcome(request_id), expected, "sync of {member:?}");
     }
 }

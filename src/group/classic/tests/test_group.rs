@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use crate::clock::{Clock, SystemClock};
 use crate::error::Error;
-use crate::group::classic::{ClassicConfig, ClassicGroup, ClassicState, Effects};
+use crate::group::classic::{ClassicConfig, ClassicGroup, ClassicState, GroupEffects};
 use crate::group::event::{
-    Answer, CallId, JoinGroup, Joined, LeavingMember, MemberIdentity, Now, Protocol, Refusal, SyncGroup,
+    EventTime, GroupError, GroupResponse, JoinGroup, JoinGroupResponse, LeavingMember, MemberIdentity, Protocol,
+    RequestId, SyncGroup,
 };
 use crate::group::record::GroupMetadata;
 use crate::sync::{Arc, OnceLock};
@@ -24,16 +25,16 @@ pub(super) const DELAY: Duration = Duration::from_secs(3);
 pub(super) struct TestGroup {
     pub(super) config: Arc<ClassicConfig>,
     pub(super) group: ClassicGroup,
-    pub(super) now: Now,
+    pub(super) now: EventTime,
     /// Whether appends to the fake log fail.
     pub(super) is_failing: bool,
     /// The number of attempted appends.
     pub(super) appends: usize,
     /// The last record that was appended successfully.
     pub(super) recorded: Option<Arc<GroupMetadata>>,
-    pub(super) answers: BTreeMap<CallId, Answer>,
+    pub(super) responses: BTreeMap<RequestId, GroupResponse>,
     pub(super) notified: Vec<String>,
-    calls: u64,
+    request_count: u64,
 }
 
 impl TestGroup {
@@ -53,13 +54,13 @@ impl TestGroup {
         TestGroup {
             group: ClassicGroup::new(&config),
             config,
-            now: Now { instant: *START.get_or_init(|| SystemClock.instant()), timestamp: 1_700_000_000_000 },
+            now: EventTime { instant: *START.get_or_init(|| SystemClock.instant()), timestamp: 1_700_000_000_000 },
             is_failing: false,
             appends: 0,
             recorded: None,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             notified: Vec::new(),
-            calls: 0,
+            request_count: 0,
         }
     }
 
@@ -79,10 +80,10 @@ impl TestGroup {
             group.join(new_member(id));
         }
         while group.state() == ClassicState::PreparingRebalance {
-            group.pass(DELAY);
+            group.advance_time(DELAY);
         }
         assert_eq!(group.state(), ClassicState::CompletingRebalance);
-        group.answers.clear();
+        group.responses.clear();
         group
     }
 
@@ -90,46 +91,47 @@ impl TestGroup {
         self.group.state()
     }
 
-    pub(super) fn next_call(&mut self) -> CallId {
-        self.calls += 1;
-        CallId(self.calls)
+    pub(super) fn next_request_id(&mut self) -> RequestId {
+        self.request_count += 1;
+        RequestId(self.request_count)
     }
 
-    pub(super) fn join(&mut self, request: JoinGroup) -> CallId {
-        let call = self.next_call();
+    pub(super) fn join(&mut self, request: JoinGroup) -> RequestId {
+        let call = self.next_request_id();
         let effects = self.group.join(call, request, self.now);
-        self.settle(effects);
+        self.apply_effects(effects);
         call
     }
 
     /// Rejoins the members `ids` with the default metadata.
-    pub(super) fn join_all(&mut self, ids: &[&str]) -> Vec<CallId> {
+    pub(super) fn join_all(&mut self, ids: &[&str]) -> Vec<RequestId> {
         ids.iter().map(|id| self.join(known_member(id))).collect()
     }
 
-    pub(super) fn sync(&mut self, request: SyncGroup) -> CallId {
-        let call = self.next_call();
+    pub(super) fn sync(&mut self, request: SyncGroup) -> RequestId {
+        let call = self.next_request_id();
         let effects = self.group.sync(call, request, self.now);
-        self.settle(effects);
+        self.apply_effects(effects);
         call
     }
 
     /// Sends `SyncGroup` for each of `ids`. Every request carries a full assignment, but the group uses only the
     /// leader's.
-    pub(super) fn sync_all(&mut self, ids: &[&str]) -> Vec<CallId> {
+    pub(super) fn sync_all(&mut self, ids: &[&str]) -> Vec<RequestId> {
         let assignments: Vec<_> = ids.iter().map(|id| ((*id).to_owned(), id.as_bytes().to_vec())).collect();
-        let request = |group: &Self, id| SyncGroup { assignments: assignments.clone(), ..syncing(&group.identity(id)) };
+        let request =
+            |group: &Self, id| SyncGroup { assignments: assignments.clone(), ..sync_request(&group.identity(id)) };
         ids.iter().map(|id| self.sync(request(self, id))).collect()
     }
 
-    pub(super) fn heartbeat(&mut self, id: &str) -> Result<(), Refusal> {
+    pub(super) fn heartbeat(&mut self, id: &str) -> Result<(), GroupError> {
         let identity = self.identity(id);
         self.group.heartbeat(&identity, self.now)
     }
 
-    pub(super) fn leave(&mut self, leaving: &[LeavingMember]) -> Vec<Result<(), Refusal>> {
+    pub(super) fn leave(&mut self, leaving: &[LeavingMember]) -> Vec<Result<(), GroupError>> {
         let (results, effects) = self.group.leave(leaving, self.now);
-        self.settle(effects);
+        self.apply_effects(effects);
         results
     }
 
@@ -139,33 +141,33 @@ impl TestGroup {
     }
 
     /// Advances the clock by `time`, and runs each timer at its deadline.
-    pub(super) fn pass(&mut self, time: Duration) {
+    pub(super) fn advance_time(&mut self, time: Duration) {
         let end = self.now.instant + time;
         while let Some(deadline) = self.group.next_deadline().filter(|deadline| *deadline <= end) {
-            self.advance(deadline.max(self.now.instant));
+            self.set_time(deadline.max(self.now.instant));
             let effects = self.group.expire(self.now);
-            self.settle(effects);
+            self.apply_effects(effects);
         }
-        self.advance(end);
+        self.set_time(end);
     }
 
-    fn advance(&mut self, to: Instant) {
+    fn set_time(&mut self, to: Instant) {
         self.now.timestamp += i64::try_from((to - self.now.instant).as_millis()).unwrap();
         self.now.instant = to;
     }
 
     /// Processes the effects of an event as the coordinator does: collects the responses and appends the record.
-    pub(super) fn settle(&mut self, mut effects: Effects) {
+    pub(super) fn apply_effects(&mut self, mut effects: GroupEffects) {
         loop {
-            for (call, answer) in effects.answers {
-                assert!(self.answers.insert(call, answer).is_none(), "{call:?} got a second response");
+            for (call, response) in effects.responses {
+                assert!(self.responses.insert(call, response).is_none(), "{call:?} got a second response");
             }
             self.notified.extend(effects.notified);
             let Some(record) = effects.record else { break };
             self.appends += 1;
-            let failure = Refusal::Unwritten(Error::illegal_argument("the disk is full"));
+            let failure = GroupError::Unwritten(Error::illegal_argument("the disk is full"));
             let outcome = if self.is_failing { Err(failure) } else { Ok(()) };
-            effects = self.group.written(&record, outcome.clone(), self.now);
+            effects = self.group.on_record_written(&record, outcome.clone(), self.now);
             if outcome.is_ok() {
                 self.recorded = Some(Arc::new(record));
             }
@@ -173,38 +175,38 @@ impl TestGroup {
     }
 
     /// Returns the outcome of a request: `waits`, `ok` or the name of the error.
-    pub(super) fn outcome(&self, call: CallId) -> String {
-        match self.answers.get(&call) {
+    pub(super) fn outcome(&self, call: RequestId) -> String {
+        match self.responses.get(&call) {
             None => "waits".to_owned(),
-            Some(Answer::Joined(answer)) => name(answer),
-            Some(Answer::Synced(answer)) => name(answer),
+            Some(GroupResponse::Join(response)) => name(response),
+            Some(GroupResponse::Sync(response)) => name(response),
         }
     }
 
     /// Returns the response to a `JoinGroup` request. Panics unless it succeeded.
     #[track_caller]
-    pub(super) fn joined(&self, call: CallId) -> &Joined {
-        match self.answers.get(&call) {
-            Some(Answer::Joined(Ok(joined))) => joined,
+    pub(super) fn joined(&self, call: RequestId) -> &JoinGroupResponse {
+        match self.responses.get(&call) {
+            Some(GroupResponse::Join(Ok(joined))) => joined,
             other => panic!("{call:?} got {other:?}"),
         }
     }
 
     /// Returns the assignment from a `SyncGroup` response. Panics unless the request succeeded.
     #[track_caller]
-    pub(super) fn synced(&self, call: CallId) -> &[u8] {
-        match self.answers.get(&call) {
-            Some(Answer::Synced(Ok(assignment))) => assignment,
+    pub(super) fn synced(&self, call: RequestId) -> &[u8] {
+        match self.responses.get(&call) {
+            Some(GroupResponse::Sync(Ok(assignment))) => assignment,
             other => panic!("{call:?} got {other:?}"),
         }
     }
 }
 
 /// Returns `ok`, or the name of the error's variant without its fields.
-pub(super) fn name<T>(result: &Result<T, Refusal>) -> String {
+pub(super) fn name<T>(result: &Result<T, GroupError>) -> String {
     match result {
         Ok(_) => "ok".to_owned(),
-        Err(refusal) => format!("{refusal:?}").split([' ', '(']).next().unwrap().to_owned(),
+        Err(error) => format!("{error:?}").split([' ', '(']).next().unwrap().to_owned(),
     }
 }
 
@@ -212,9 +214,9 @@ pub(super) fn name<T>(result: &Result<T, Refusal>) -> String {
 pub(super) fn new_member(id: &str) -> JoinGroup {
     JoinGroup {
         member_id: None,
-        fresh_id: id.to_owned(),
+        new_member_id: id.to_owned(),
         requires_known_member_id: false,
-        understands_skipping: true,
+        supports_skip_assignment: true,
         instance_id: None,
         client_id: format!("client of {id}"),
         client_host: "/127.0.0.1".to_owned(),
@@ -237,10 +239,13 @@ pub(super) fn static_member(instance_id: &str, fresh_id: &str) -> JoinGroup {
 
 /// Builds a list of assignors. The metadata of each is its own name.
 pub(super) fn protocols(names: &[&str]) -> Vec<Protocol> {
-    names.iter().map(|name| Protocol { name: (*name).to_owned(), metadata: name.as_bytes().to_vec() }).collect()
+    names
+        .iter()
+        .map(|assignor| Protocol { name: (*assignor).to_owned(), metadata: assignor.as_bytes().to_vec() })
+        .collect()
 }
 
-pub(super) fn syncing(member: &MemberIdentity) -> SyncGroup {
+pub(super) fn sync_request(member: &MemberIdentity) -> SyncGroup {
     SyncGroup { member: member.clone(), protocol_type: None, protocol: None, assignments: Vec::new() }
 }
 

@@ -6,43 +6,43 @@ use super::test_group::*;
 use crate::group::classic::ClassicState::{CompletingRebalance, Empty, PreparingRebalance, Stable};
 use crate::group::event::JoinGroup;
 
-const MOMENT: Duration = Duration::from_millis(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
 
 #[test]
 fn new_group_waits_for_the_initial_rebalance_delay() {
     let mut group = TestGroup::new();
-    let call = group.join(new_member("a"));
-    group.pass(DELAY - MOMENT);
-    assert_eq!((group.outcome(call).as_str(), group.state()), ("waits", PreparingRebalance));
-    group.pass(MOMENT);
-    assert_eq!((group.outcome(call).as_str(), group.state()), ("ok", CompletingRebalance));
+    let request_id = group.join(new_member("a"));
+    group.advance_time(DELAY - MILLISECOND);
+    assert_eq!((group.outcome(request_id).as_str(), group.state()), ("waits", PreparingRebalance));
+    group.advance_time(MILLISECOND);
+    assert_eq!((group.outcome(request_id).as_str(), group.state()), ("ok", CompletingRebalance));
 }
 
 #[test]
 fn initial_delay_is_extended_while_members_join() {
     let mut group = TestGroup::new();
-    let call = group.join(new_member("a"));
-    group.pass(DELAY - MOMENT);
+    let request_id = group.join(new_member("a"));
+    group.advance_time(DELAY - MILLISECOND);
     group.join(new_member("b"));
-    group.pass(DELAY);
-    assert_eq!(group.outcome(call), "waits");
-    group.pass(MOMENT);
-    assert_eq!(group.joined(call).members.len(), 2);
+    group.advance_time(DELAY);
+    assert_eq!(group.outcome(request_id), "waits");
+    group.advance_time(MILLISECOND);
+    assert_eq!(group.joined(request_id).members.len(), 2);
 }
 
 #[test]
 fn initial_delay_is_capped_by_the_first_members_rebalance_timeout() {
     let mut group = TestGroup::new();
-    let call = group.join(JoinGroup { rebalance_timeout: 3 * DELAY - SECOND, ..new_member("a") });
+    let request_id = group.join(JoinGroup { rebalance_timeout: 3 * DELAY - SECOND, ..new_member("a") });
     for id in ["b", "c", "d"] {
-        assert_eq!(group.outcome(call), "waits");
-        group.pass(DELAY - SECOND);
+        assert_eq!(group.outcome(request_id), "waits");
+        group.advance_time(DELAY - SECOND);
         group.join(new_member(id));
     }
-    group.pass(SECOND);
-    assert_eq!(group.outcome(call), "waits");
-    group.pass(SECOND);
-    assert_eq!(group.joined(call).members.len(), 4);
+    group.advance_time(SECOND);
+    assert_eq!(group.outcome(request_id), "waits");
+    group.advance_time(SECOND);
+    assert_eq!(group.joined(request_id).members.len(), 4);
 }
 
 #[test]
@@ -51,42 +51,42 @@ fn zero_initial_delay_completes_the_first_join_immediately() {
     let mut config = (*group.config).clone();
     config.initial_rebalance_delay = Duration::ZERO;
     group = TestGroup::with_config(config);
-    let call = group.join(new_member("a"));
-    assert_eq!(group.outcome(call), "ok");
+    let request_id = group.join(new_member("a"));
+    assert_eq!(group.outcome(request_id), "ok");
 }
 
 #[test]
 fn member_is_removed_exactly_when_its_session_expires() {
     let mut group = TestGroup::stable(&["a", "b"]);
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     group.heartbeat("a").unwrap();
-    group.pass(SESSION - SECOND - MOMENT);
+    group.advance_time(SESSION - SECOND - MILLISECOND);
     assert_eq!(group.state(), Stable);
-    group.pass(MOMENT);
+    group.advance_time(MILLISECOND);
     assert_eq!(group.state(), PreparingRebalance);
     assert_eq!(group.notified, ["b", "a"], "b must be notified of its removal, and a of the rebalance");
-    let calls = group.join_all(&["a", "b"]);
-    assert_eq!(group.joined(calls[0]).members.len(), 1);
-    assert_eq!(group.outcome(calls[1]), "UnknownMemberId");
+    let request_ids = group.join_all(&["a", "b"]);
+    assert_eq!(group.joined(request_ids[0]).members.len(), 1);
+    assert_eq!(group.outcome(request_ids[1]), "UnknownMemberId");
 }
 
 #[test]
 fn commits_keep_a_session_alive_without_heartbeats() {
     let mut group = TestGroup::stable(&["a"]);
     for _ in 0..10 {
-        group.pass(SESSION - MOMENT);
+        group.advance_time(SESSION - MILLISECOND);
         let identity = group.identity("a");
         group.group.commit(Some(&identity), group.now).unwrap();
     }
     assert_eq!(group.state(), Stable);
-    group.pass(SESSION);
+    group.advance_time(SESSION);
     assert_eq!(group.state(), Empty);
 }
 
 #[test]
 fn expiry_of_the_last_member_records_an_empty_group() {
     let mut group = TestGroup::stable(&["a"]);
-    group.pass(SESSION);
+    group.advance_time(SESSION);
     let recorded = group.recorded.as_deref().unwrap();
     assert_eq!((recorded.generation, recorded.members.len(), recorded.protocol_type.as_str()), (2, 0, "consumer"));
     assert_eq!(
@@ -101,7 +101,7 @@ fn session_does_not_expire_while_a_request_is_waiting() {
     let mut group = TestGroup::stable(&["a", "b"]);
     let join = group.join_all(&["a"])[0];
     for _ in 0..2 {
-        group.pass(SESSION - MOMENT);
+        group.advance_time(SESSION - MILLISECOND);
         assert_eq!(name(&group.heartbeat("b")), "RebalanceInProgress");
     }
     assert_eq!(group.outcome(join), "waits");
@@ -109,13 +109,13 @@ fn session_does_not_expire_while_a_request_is_waiting() {
     assert_eq!(group.joined(join).members.len(), 2);
     let sync = group.sync_all(&["b"])[0];
     for _ in 0..2 {
-        group.pass(SESSION - MOMENT);
+        group.advance_time(SESSION - MILLISECOND);
         group.heartbeat("a").unwrap();
     }
     assert_eq!(group.outcome(sync), "waits");
     group.sync_all(&["a"]);
     group.synced(sync);
-    group.pass(SESSION - MOMENT);
+    group.advance_time(SESSION - MILLISECOND);
     assert_eq!(group.state(), Stable, "the session must restart with the response");
 }
 
@@ -123,33 +123,33 @@ fn session_does_not_expire_while_a_request_is_waiting() {
 fn new_member_join_times_out_after_five_minutes() {
     let mut group = TestGroup::new();
     group.join(JoinGroup { session_timeout: 1000 * SECOND, rebalance_timeout: 1000 * SECOND, ..new_member("a") });
-    group.pass(DELAY);
+    group.advance_time(DELAY);
     group.sync_all(&["a"]);
-    let call = group.join(new_member("b"));
-    group.pass(300 * SECOND - MOMENT);
-    assert_eq!((group.outcome(call).as_str(), group.state()), ("waits", PreparingRebalance));
-    group.pass(MOMENT);
-    assert_eq!((group.outcome(call).as_str(), group.state()), ("UnknownMemberId", PreparingRebalance));
-    let call = group.join_all(&["a"])[0];
-    assert_eq!(group.joined(call).members.len(), 1);
+    let request_id = group.join(new_member("b"));
+    group.advance_time(300 * SECOND - MILLISECOND);
+    assert_eq!((group.outcome(request_id).as_str(), group.state()), ("waits", PreparingRebalance));
+    group.advance_time(MILLISECOND);
+    assert_eq!((group.outcome(request_id).as_str(), group.state()), ("UnknownMemberId", PreparingRebalance));
+    let request_id = group.join_all(&["a"])[0];
+    assert_eq!(group.joined(request_id).members.len(), 1);
 }
 
 #[test]
 fn rebalance_waits_for_a_pending_member_until_its_session_expires() {
-    let announced = JoinGroup { requires_known_member_id: true, session_timeout: 10 * SECOND, ..new_member("b") };
+    let pending_member = JoinGroup { requires_known_member_id: true, session_timeout: 10 * SECOND, ..new_member("b") };
     let mut group = TestGroup::stable(&["a"]);
-    group.join(announced.clone());
-    let call = group.join_all(&["a"])[0];
-    group.pass(10 * SECOND - MOMENT);
-    assert_eq!(group.outcome(call), "waits");
-    group.pass(MOMENT);
-    assert_eq!(group.outcome(call), "ok");
+    group.join(pending_member.clone());
+    let request_id = group.join_all(&["a"])[0];
+    group.advance_time(10 * SECOND - MILLISECOND);
+    assert_eq!(group.outcome(request_id), "waits");
+    group.advance_time(MILLISECOND);
+    assert_eq!(group.outcome(request_id), "ok");
 
     let mut group = TestGroup::stable(&["a"]);
-    group.join(announced);
-    let calls = group.join_all(&["a", "b"]);
+    group.join(pending_member);
+    let request_ids = group.join_all(&["a", "b"]);
     assert_eq!(
-        group.joined(calls[0]).members.len(),
+        group.joined(request_ids[0]).members.len(),
         2,
         "the join phase must complete as soon as the pending member joins"
     );
@@ -159,17 +159,17 @@ fn rebalance_waits_for_a_pending_member_until_its_session_expires() {
 fn members_that_miss_the_join_timeout_are_removed() {
     let mut group = TestGroup::stable(&["a", "b"]);
     group.join(new_member("c"));
-    let call = group.join_all(&["b"])[0];
+    let request_id = group.join_all(&["b"])[0];
     let mut left = REBALANCE;
     while left > SESSION {
-        group.pass(SESSION - MOMENT);
-        left -= SESSION - MOMENT;
+        group.advance_time(SESSION - MILLISECOND);
+        left -= SESSION - MILLISECOND;
         assert_eq!(name(&group.heartbeat("a")), "RebalanceInProgress", "the member is alive but does not rejoin");
     }
-    group.pass(left - MOMENT);
-    assert_eq!(group.outcome(call), "waits");
-    group.pass(MOMENT);
-    let joined = group.joined(call);
+    group.advance_time(left - MILLISECOND);
+    assert_eq!(group.outcome(request_id), "waits");
+    group.advance_time(MILLISECOND);
+    let joined = group.joined(request_id);
     assert_eq!((joined.leader.as_str(), joined.members.len()), ("b", 2));
     assert_eq!(name(&group.heartbeat("a")), "UnknownMemberId");
 }
@@ -177,39 +177,42 @@ fn members_that_miss_the_join_timeout_are_removed() {
 #[test]
 fn static_members_that_miss_the_join_timeout_stay_in_the_group() {
     let mut group = TestGroup::new();
-    let patient = |request| JoinGroup { session_timeout: 5 * REBALANCE, ..request };
-    group.join(patient(static_member("i", "a")));
-    group.pass(DELAY);
+    let long_timeout = |request| JoinGroup { session_timeout: 5 * REBALANCE, ..request };
+    group.join(long_timeout(static_member("i", "a")));
+    group.advance_time(DELAY);
     group.sync_all(&["a"]);
-    let call = group.join(new_member("b"));
-    group.pass(REBALANCE);
-    let joined = group.joined(call);
+    let request_id = group.join(new_member("b"));
+    group.advance_time(REBALANCE);
+    let joined = group.joined(request_id);
     assert_eq!((joined.leader.as_str(), joined.generation, joined.members.len()), ("b", 2, 2));
 
     // The only responsive member leaves, so the group keeps waiting for the static member.
     group.sync_all(&["b"]);
     group.leave(&[leaving("b")]);
-    group.pass(REBALANCE);
+    group.advance_time(REBALANCE);
     assert_eq!((group.state(), group.group.generation()), (PreparingRebalance, 2));
-    let call = group.join(patient(JoinGroup { instance_id: Some("i".to_owned()), ..known_member("a") }));
-    assert_eq!(group.joined(call).generation, 3);
+    let request_id = group.join(long_timeout(JoinGroup { instance_id: Some("i".to_owned()), ..known_member("a") }));
+    assert_eq!(group.joined(request_id).generation, 3);
 }
 
 #[test]
 fn members_that_miss_the_sync_timeout_are_removed() {
     for (present, absent) in [("a", "b"), ("b", "a")] {
         let mut group = TestGroup::completing(&["a", "b"]);
-        let call = group.sync_all(&[present])[0];
+        let request_id = group.sync_all(&[present])[0];
         for _ in 0..4 {
             assert_ne!(group.state(), PreparingRebalance);
             group.heartbeat(absent).unwrap();
             group.heartbeat(present).unwrap();
-            group.pass(REBALANCE / 4);
+            group.advance_time(REBALANCE / 4);
         }
-        assert_eq!(group.outcome(call), if present == "a" { "ok" } else { "RebalanceInProgress" });
+        assert_eq!(group.outcome(request_id), if present == "a" { "ok" } else { "RebalanceInProgress" });
         assert_eq!(group.state(), PreparingRebalance, "without {absent}");
-        let calls = group.join_all(&[absent, present]);
-        assert_eq!((group.outcome(calls[0]).as_str(), group.outcome(calls[1]).as_str()), ("UnknownMemberId", "ok"));
+        let request_ids = group.join_all(&[absent, present]);
+        assert_eq!(
+            (group.outcome(request_ids[0]).as_str(), group.outcome(request_ids[1]).as_str()),
+            ("UnknownMemberId", "ok")
+        );
     }
 }
 
@@ -217,7 +220,7 @@ fn members_that_miss_the_sync_timeout_are_removed() {
 fn sync_timeout_does_not_remove_members_that_have_synced() {
     let mut group = TestGroup::stable(&["a", "b"]);
     for _ in 0..5 {
-        group.pass(SESSION - MOMENT);
+        group.advance_time(SESSION - MILLISECOND);
         group.heartbeat("a").unwrap();
         group.heartbeat("b").unwrap();
     }
@@ -228,11 +231,11 @@ fn sync_timeout_does_not_remove_members_that_have_synced() {
 #[test]
 fn join_timeout_wins_over_simultaneous_new_member_timeout() {
     let mut group = TestGroup::stable(&["a"]);
-    let patient = JoinGroup { rebalance_timeout: 300 * SECOND, ..new_member("b") };
-    let call = group.join(patient);
+    let long_timeout = JoinGroup { rebalance_timeout: 300 * SECOND, ..new_member("b") };
+    let request_id = group.join(long_timeout);
     for _ in 0..10 {
         _ = group.heartbeat("a");
-        group.pass(30 * SECOND);
+        group.advance_time(30 * SECOND);
     }
-    assert_eq!(group.joined(call).members.len(), 1);
+    assert_eq!(group.joined(request_id).members.len(), 1);
 }

@@ -6,91 +6,97 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem;
 use std::time::{Duration, Instant};
 
-use super::client::{Client, Kind, Step};
+use super::client::{ClientKind, ClientState, ModelClient};
 use super::test_group::*;
-use crate::group::classic::phase::{InitialWait, Phase};
-use crate::group::classic::{ClassicConfig, ClassicGroup, ClassicState, Effects};
-use crate::group::event::{Answer, CallId, JoinGroup, MemberIdentity, Protocol, Refusal, SyncGroup};
+use crate::group::classic::phase::{ClassicPhase, InitialRebalanceDelay};
+use crate::group::classic::{ClassicConfig, ClassicGroup, ClassicState, GroupEffects};
+use crate::group::event::{GroupError, GroupResponse, JoinGroup, MemberIdentity, Protocol, RequestId, SyncGroup};
 
 /// One tick of model time. All timeouts are two ticks, like the fixed timeout of a new member, and the initial
 /// rebalance delay is one. Any timer can therefore expire before any other.
-const UNIT: Duration = Duration::from_secs(150);
+const TICK: Duration = Duration::from_secs(150);
 
 /// The bit set of the model's two partitions.
 const PARTITIONS: u8 = 0b11;
 
 /// One step of the model. The number is the index of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum ModelAction {
     Join(usize),
     Sync(usize),
     Heartbeat(usize),
     Commit(usize),
     Leave(usize),
     /// Time advances by one tick.
-    Pass,
+    Tick,
     /// The engine is killed and reopened.
     Reopen,
 }
 
 /// A bug that is injected on purpose, to show that the model checker detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sabotage {
+pub(super) enum InjectedBug {
     /// Requests from old generations are treated as current.
-    OldGenerationsPass,
+    AcceptOldGenerations,
     /// A rebalance does not increment the generation.
-    GenerationStays,
+    KeepGeneration,
     /// A member's leaving does not trigger a rebalance.
-    LeaversAreNotMissed,
+    NoRebalanceOnLeave,
     /// Timers never fire.
-    TimersStandStill,
+    NoTimers,
 }
 
 /// One state of the model: a group and its clients.
 #[derive(Clone, Debug)]
-pub(super) struct World {
+pub(super) struct GroupModel {
     pub(super) test: TestGroup,
-    clients: Vec<Client>,
+    clients: Vec<ModelClient>,
     /// The requests that have no response yet.
-    open: BTreeSet<CallId>,
+    waiting_requests: BTreeSet<RequestId>,
     /// The number of restarts that are still allowed.
     reopens: usize,
-    sabotage: Option<Sabotage>,
+    sabotage: Option<InjectedBug>,
 }
 
-impl World {
-    pub(super) fn new(kinds: &[Kind], reopens: usize, sabotage: Option<Sabotage>) -> Self {
+impl GroupModel {
+    pub(super) fn new(kinds: &[ClientKind], reopens: usize, sabotage: Option<InjectedBug>) -> Self {
         let config = ClassicConfig {
-            session_timeout_min: UNIT,
-            session_timeout_max: 2 * UNIT,
-            initial_rebalance_delay: UNIT,
+            session_timeout_min: TICK,
+            session_timeout_max: 2 * TICK,
+            initial_rebalance_delay: TICK,
             size_max: usize::MAX,
             subscriptions_len_max: usize::MAX,
         };
-        let clients = kinds.iter().map(|kind| Client::new(*kind)).collect();
-        World { test: TestGroup::with_config(config), clients, open: BTreeSet::new(), reopens, sabotage }
+        let clients = kinds.iter().map(|kind| ModelClient::new(*kind)).collect();
+        GroupModel {
+            test: TestGroup::with_config(config),
+            clients,
+            waiting_requests: BTreeSet::new(),
+            reopens,
+            sabotage,
+        }
     }
 
     /// Returns all actions that are possible in this state. A crashed client needs no action of its own: it is simply
     /// never chosen again.
-    pub(super) fn actions(&self) -> Vec<Action> {
-        let mut actions = vec![Action::Pass];
-        actions.extend((self.reopens > 0).then_some(Action::Reopen));
+    pub(super) fn actions(&self) -> Vec<ModelAction> {
+        let mut actions = vec![ModelAction::Tick];
+        actions.extend((self.reopens > 0).then_some(ModelAction::Reopen));
         for (number, client) in self.clients.iter().enumerate() {
             // A new member must not abandon its first join, because each retry would add another member and the state
             // space would be infinite.
-            let is_lost = client.kind == Kind::Plain && client.member_id.is_none();
-            if client.step != Step::Fenced && !(is_lost && client.step != Step::Out) {
-                actions.push(Action::Join(number));
+            let is_lost = client.kind == ClientKind::Dynamic && client.member_id.is_none();
+            if client.state != ClientState::Fenced && !(is_lost && client.state != ClientState::Unjoined) {
+                actions.push(ModelAction::Join(number));
             }
-            if matches!(client.step, Step::Joined(_) | Step::Syncing(_) | Step::Member) {
-                actions.push(Action::Sync(number));
+            if matches!(client.state, ClientState::Joined(_) | ClientState::Syncing(_) | ClientState::Member) {
+                actions.push(ModelAction::Sync(number));
             }
             if client.member_id.is_some() {
-                actions.push(Action::Leave(number));
+                actions.push(ModelAction::Leave(number));
             }
             if 0 <= client.generation {
-                actions.extend([Action::Heartbeat(number), Action::Commit(number)]);
+                actions.extend([ModelAction::Heartbeat(number), ModelAction::Commit(number)]);
             }
         }
         actions
@@ -98,120 +104,121 @@ impl World {
 
     /// Returns the action that a well-behaved client would take next, or a tick if all are waiting. `live` is the bit
     /// set of the clients that act at all.
-    pub(super) fn sensible(&self, live: u8) -> Action {
+    pub(super) fn progress_action(&self, live: u8) -> ModelAction {
         let is_preparing = self.test.state() == ClassicState::PreparingRebalance;
-        let action = self.live(live).find_map(|(number, client)| match client.step {
-            Step::Out => Some(Action::Join(number)),
-            Step::Member if is_preparing || !self.is_present(client) => Some(Action::Join(number)),
-            Step::Member if self.has_to_speak(client) => Some(Action::Heartbeat(number)),
-            Step::Joined(_) => Some(Action::Sync(number)),
+        let action = self.live(live).find_map(|(number, client)| match client.state {
+            ClientState::Unjoined => Some(ModelAction::Join(number)),
+            ClientState::Member if is_preparing || !self.is_current_member(client) => Some(ModelAction::Join(number)),
+            ClientState::Member if self.needs_heartbeat(client) => Some(ModelAction::Heartbeat(number)),
+            ClientState::Joined(_) => Some(ModelAction::Sync(number)),
             _ => None,
         });
-        action.unwrap_or(Action::Pass)
+        action.unwrap_or(ModelAction::Tick)
     }
 
-    fn live(&self, live: u8) -> impl Iterator<Item = (usize, &Client)> + Clone {
-        let is_live = move |number: usize, client: &Client| live & 1 << number != 0 && client.step != Step::Fenced;
+    fn live(&self, live: u8) -> impl Iterator<Item = (usize, &ModelClient)> + Clone {
+        let is_live =
+            move |number: usize, client: &ModelClient| live & 1 << number != 0 && client.state != ClientState::Fenced;
         self.clients.iter().enumerate().filter(move |(number, client)| is_live(*number, client))
     }
 
     /// Returns whether the client is a member of the group's current generation.
-    fn is_present(&self, client: &Client) -> bool {
+    fn is_current_member(&self, client: &ModelClient) -> bool {
         let is_member = client.member_id.as_ref().is_some_and(|id| self.test.group.members.get(id).is_some());
         is_member && client.generation == self.test.group.generation()
     }
 
-    fn has_to_speak(&self, client: &Client) -> bool {
+    fn needs_heartbeat(&self, client: &ModelClient) -> bool {
         let member = client.member_id.as_ref().and_then(|id| self.test.group.members.get(id));
-        member.is_none_or(|member| member.session_end <= self.test.now.instant + UNIT)
+        member.is_none_or(|member| member.session_end <= self.test.now.instant + TICK)
     }
 
     /// Returns whether the group has converged: its members are exactly the live clients, they are in the current
     /// generation, and every partition has an owner.
-    pub(super) fn is_settled(&self, live: u8) -> bool {
+    pub(super) fn has_converged(&self, live: u8) -> bool {
         let (group, live) = (&self.test.group, self.live(live));
         if live.clone().next().is_none() {
-            return group.state() == ClassicState::Empty && self.open.is_empty();
+            return group.state() == ClassicState::Empty && self.waiting_requests.is_empty();
         }
         group.state() == ClassicState::Stable
-            && self.open.is_empty()
-            && live.clone().all(|(_, client)| client.step == Step::Member && self.is_present(client))
+            && self.waiting_requests.is_empty()
+            && live.clone().all(|(_, client)| client.state == ClientState::Member && self.is_current_member(client))
             && live.clone().count() == group.members.len()
             && live.fold(0, |owned, (_, client)| owned | client.owned) == PARTITIONS
     }
 
     /// Performs an action and checks the invariants. Returns whether the action attempted a log append.
-    pub(super) fn step(&mut self, action: Action, is_failing: bool) -> Result<bool, String> {
+    pub(super) fn step(&mut self, action: ModelAction, is_failing: bool) -> Result<bool, String> {
         let (appends, generation) = (self.test.appends, self.test.group.generation);
         self.test.is_failing = is_failing;
         match action {
-            Action::Join(number) => self.join(number),
-            Action::Sync(number) => self.sync(number),
-            Action::Heartbeat(number) => {
+            ModelAction::Join(number) => self.join(number),
+            ModelAction::Sync(number) => self.sync(number),
+            ModelAction::Heartbeat(number) => {
                 match self.test.group.heartbeat(&self.identity(number), self.test.now) {
-                    Ok(()) | Err(Refusal::RebalanceInProgress) => {} // the client may or may not rejoin later
-                    Err(refusal) => self.clients[number].hear(&refusal),
+                    Ok(()) | Err(GroupError::RebalanceInProgress) => {} // the client may or may not rejoin later
+                    Err(error) => self.clients[number].on_error(&error),
                 }
             }
-            Action::Commit(number) => self.commit(number)?,
-            Action::Leave(number) => self.leave(number),
-            Action::Pass if self.sabotage == Some(Sabotage::TimersStandStill) => self.test.now.instant += UNIT,
-            Action::Pass => self.test.pass(UNIT),
-            Action::Reopen => self.reopen(),
+            ModelAction::Commit(number) => self.commit(number)?,
+            ModelAction::Leave(number) => self.leave(number),
+            ModelAction::Tick if self.sabotage == Some(InjectedBug::NoTimers) => self.test.now.instant += TICK,
+            ModelAction::Tick => self.test.advance_time(TICK),
+            ModelAction::Reopen => self.reopen(),
         }
-        if self.sabotage == Some(Sabotage::GenerationStays) && generation > 0 {
-            self.set_back(generation);
+        if self.sabotage == Some(InjectedBug::KeepGeneration) && generation > 0 {
+            self.reset_generation(generation);
         }
         self.test.notified.clear();
         self.deliver()?;
-        self.forget();
+        self.normalize();
         self.check()?;
         Ok(appends < self.test.appends)
     }
 
     fn join(&mut self, number: usize) {
         let client = &self.clients[number];
-        let instance_id = (client.kind == Kind::Static).then(|| "i".to_owned());
+        let instance_id = (client.kind == ClientKind::Static).then(|| "i".to_owned());
         let request = JoinGroup {
             member_id: client.member_id.clone(),
-            requires_known_member_id: client.kind == Kind::Announced,
+            requires_known_member_id: client.kind == ClientKind::TwoStepJoin,
             instance_id,
-            session_timeout: 2 * UNIT,
-            rebalance_timeout: 2 * UNIT,
+            session_timeout: 2 * TICK,
+            rebalance_timeout: 2 * TICK,
             client_id: String::new(),
             client_host: String::new(),
             protocols: vec![Protocol { name: "range".to_owned(), metadata: vec![] }],
             ..new_member(&self.fresh_id())
         };
         let call = self.test.join(request);
-        self.open.insert(call);
+        self.waiting_requests.insert(call);
         self.clients[number].owned = 0; // an eager client revokes its partitions before it joins
-        self.clients[number].step = Step::Joining(call);
+        self.clients[number].state = ClientState::Joining(call);
     }
 
-    fn set_back(&mut self, generation: i32) {
+    fn reset_generation(&mut self, generation: i32) {
         self.test.group.generation = generation;
-        for answer in self.test.answers.values_mut() {
-            if let Answer::Joined(Ok(joined)) = answer {
+        for response in self.test.responses.values_mut() {
+            if let GroupResponse::Join(Ok(joined)) = response {
                 joined.generation = generation;
             }
         }
     }
 
     fn sync(&mut self, number: usize) {
-        let members = match &self.clients[number].step {
-            Step::Joined(members) => members.clone(),
+        let members = match &self.clients[number].state {
+            ClientState::Joined(members) => members.clone(),
             _ => Vec::new(),
         };
-        let share = |place| match (members.len(), place) {
+        let share = |index| match (members.len(), index) {
             (1, _) => PARTITIONS,
-            (_, 0 | 1) => 1 << place,
+            (_, 0 | 1) => 1 << index,
             _ => 0,
         };
-        let assignments = members.iter().enumerate().map(|(place, id)| (id.clone(), vec![share(place)])).collect();
-        let call = self.test.sync(SyncGroup { assignments, ..syncing(&self.identity(number)) });
-        self.open.insert(call);
-        self.clients[number].step = Step::Syncing(call);
+        let assignments = members.iter().enumerate().map(|(index, id)| (id.clone(), vec![share(index)])).collect();
+        let call = self.test.sync(SyncGroup { assignments, ..sync_request(&self.identity(number)) });
+        self.waiting_requests.insert(call);
+        self.clients[number].state = ClientState::Syncing(call);
     }
 
     fn commit(&mut self, number: usize) -> Result<(), String> {
@@ -219,7 +226,7 @@ impl World {
         if self.test.group.commit(Some(&self.identity(number)), self.test.now).is_err() {
             return Ok(());
         }
-        if !self.is_present(client) {
+        if !self.is_current_member(client) {
             return Err(format!("a commit of {client:?} was accepted in generation {}", self.test.group.generation()));
         }
         Ok(())
@@ -227,14 +234,14 @@ impl World {
 
     fn leave(&mut self, number: usize) {
         let Some(id) = mem::take(&mut self.clients[number].member_id) else { return };
-        if self.sabotage == Some(Sabotage::LeaversAreNotMissed) {
-            let mut effects = Effects::default();
+        if self.sabotage == Some(InjectedBug::NoRebalanceOnLeave) {
+            let mut effects = GroupEffects::default();
             self.test.group.remove(&id, &mut effects);
-            self.test.settle(effects);
+            self.test.apply_effects(effects);
         } else {
             self.test.leave(&[leaving(&id)]);
         }
-        self.clients[number] = Client::new(self.clients[number].kind);
+        self.clients[number] = ModelClient::new(self.clients[number].kind);
     }
 
     fn reopen(&mut self) {
@@ -244,38 +251,40 @@ impl World {
             None => ClassicGroup::new(config),
         };
         self.reopens -= 1;
-        self.open.clear();
+        self.waiting_requests.clear();
         for client in &mut self.clients {
-            if let Step::Joining(_) | Step::Syncing(_) = client.step {
-                client.hear(&Refusal::CoordinatorNotAvailable);
+            if let ClientState::Joining(_) | ClientState::Syncing(_) = client.state {
+                client.on_error(&GroupError::CoordinatorNotAvailable);
             }
         }
     }
 
     /// Delivers the collected responses to the clients.
     fn deliver(&mut self) -> Result<(), String> {
-        for (call, answer) in mem::take(&mut self.test.answers) {
-            if !self.open.remove(&call) {
+        for (call, response) in mem::take(&mut self.test.responses) {
+            if !self.waiting_requests.remove(&call) {
                 return Err(format!("{call:?} got a second response, or was never sent"));
             }
-            let is_of = |client: &&mut Client| client.step == Step::Joining(call) || client.step == Step::Syncing(call);
+            let is_of = |client: &&mut ModelClient| {
+                client.state == ClientState::Joining(call) || client.state == ClientState::Syncing(call)
+            };
             let Some(client) = self.clients.iter_mut().find(is_of) else { continue };
-            client.take(answer);
+            client.on_response(response);
         }
         Ok(())
     }
 
     /// Clears state that can no longer affect the outcome, to shrink the state space. A client that is in an old
     /// generation or not in the group is rejected regardless of what it owns.
-    fn forget(&mut self) {
+    fn normalize(&mut self) {
         if self.reopens > 0 {
             return; // a restart can restore an older generation
         }
         let mut clients = mem::take(&mut self.clients);
-        for client in clients.iter_mut().filter(|client| !self.is_present(client)) {
+        for client in clients.iter_mut().filter(|client| !self.is_current_member(client)) {
             client.owned = 0;
-            if let Step::Joined(_) = client.step {
-                client.step = Step::Member;
+            if let ClientState::Joined(_) = client.state {
+                client.state = ClientState::Member;
             }
         }
         self.clients = clients;
@@ -283,20 +292,25 @@ impl World {
 
     fn check(&self) -> Result<(), String> {
         let group = &self.test.group;
-        let waiting = group.members.iter().flat_map(|member| member.joining.into_iter().chain(member.syncing));
-        if waiting.collect::<BTreeSet<_>>() != self.open {
-            return Err(format!("the requests {:?} are waiting, but the group has {:?}", self.open, group.members));
+        let waiting =
+            group.members.iter().flat_map(|member| member.awaiting_join.into_iter().chain(member.awaiting_sync));
+        if waiting.collect::<BTreeSet<_>>() != self.waiting_requests {
+            return Err(format!(
+                "the requests {:?} are waiting, but the group has {:?}",
+                self.waiting_requests, group.members
+            ));
         }
         for (number, client) in self.clients.iter().enumerate() {
-            let is_rival =
-                |other: &&Client| other.owned & client.owned != 0 && self.is_present(client) && self.is_present(other);
+            let is_rival = |other: &&ModelClient| {
+                other.owned & client.owned != 0 && self.is_current_member(client) && self.is_current_member(other)
+            };
             if let Some(other) = self.clients[number + 1..].iter().find(is_rival) {
                 return Err(format!("{client:?} and {other:?} have the same partition"));
             }
         }
         let (first, next) = (group.first_deadline(), group.next_deadline());
         let is_noticed = first.is_none_or(|first| next.is_some_and(|next| next <= first));
-        if !is_noticed || first.is_none() && !self.open.is_empty() {
+        if !is_noticed || first.is_none() && !self.waiting_requests.is_empty() {
             return Err(format!("the first timer expires at {first:?}, but next_deadline is {next:?}"));
         }
         if group.state() == ClassicState::Stable && Some(&group.metadata()) != self.test.recorded.as_deref() {
@@ -307,10 +321,10 @@ impl World {
 
     fn identity(&self, number: usize) -> MemberIdentity {
         let client = &self.clients[number];
-        let is_deceived = self.sabotage == Some(Sabotage::OldGenerationsPass);
+        let is_deceived = self.sabotage == Some(InjectedBug::AcceptOldGenerations);
         MemberIdentity {
             member_id: client.member_id.clone().unwrap_or_default(),
-            instance_id: (client.kind == Kind::Static).then(|| "i".to_owned()),
+            instance_id: (client.kind == ClientKind::Static).then(|| "i".to_owned()),
             generation: if is_deceived { self.test.group.generation() } else { client.generation },
         }
     }
@@ -320,7 +334,7 @@ impl World {
         let is_known = |id: &String| {
             let group = &self.test.group;
             group.members.get(id).is_some()
-                || group.pending.contains_key(id)
+                || group.pending_members.contains_key(id)
                 || self.clients.iter().any(|client| client.member_id.as_ref() == Some(id))
         };
         (0..).map(|number| format!("m{number}")).find(|id| !is_known(id)).unwrap()
@@ -339,7 +353,8 @@ impl World {
                 (&member.member_id, &member.instance_id, &member.assignment).hash(&mut hasher);
             }
         }
-        let mut clients: Vec<_> = self.clients.iter().map(|client| client.likeness(age(client.generation))).collect();
+        let mut clients: Vec<_> =
+            self.clients.iter().map(|client| client.equivalence_key(age(client.generation))).collect();
         clients.sort_unstable();
         clients.hash(&mut hasher);
         hasher.finish()
@@ -349,16 +364,21 @@ impl World {
         let (group, state) = (&self.test.group, self.test.state());
         let left = |deadline: Instant| deadline.saturating_duration_since(self.test.now.instant).as_secs();
         (state, group.phase.deadline().map(left), &group.leader).hash(hasher);
-        if let Phase::PreparingRebalance { initial_wait: Some(InitialWait { limit, has_grown }), .. } = group.phase {
+        if let ClassicPhase::PreparingRebalance {
+            initial_delay: Some(InitialRebalanceDelay { limit, has_grown }),
+            ..
+        } = group.phase
+        {
             (left(limit), has_grown).hash(hasher);
         }
         let is_sync_due = state != ClassicState::PreparingRebalance && group.phase.deadline().is_some();
         for member in group.members.iter() {
-            (&member.id, &member.instance_id, member.joining.is_some(), member.syncing.is_some()).hash(hasher);
+            (&member.id, &member.instance_id, member.awaiting_join.is_some(), member.awaiting_sync.is_some())
+                .hash(hasher);
             (member.is_new, is_sync_due && member.has_synced, member.deadline().map(left)).hash(hasher);
             (state == ClassicState::Stable).then_some(&member.assignment).hash(hasher);
         }
-        for (id, deadline) in &group.pending {
+        for (id, deadline) in &group.pending_members {
             (id, left(*deadline)).hash(hasher);
         }
     }

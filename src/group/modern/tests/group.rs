@@ -1,11 +1,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::test_assignor::Modulo;
-use super::test_group::{REBALANCE, SECOND, TestGroup, beating, joining, joining_as, owning};
+use super::test_assignor::ModuloAssignor;
+use super::test_group::{
+    REBALANCE, SECOND, TestGroup, heartbeat_owning, join_request, plain_heartbeat, static_join_request,
+};
 use super::test_topics::TestTopics;
 use crate::client::{MemberSubscription, PartitionAssignor};
-use crate::group::event::{ConsumerHeartbeat, MemberIdentity, Now, Refusal};
+use crate::group::event::{ConsumerHeartbeat, EventTime, GroupError, MemberIdentity};
 use crate::group::modern::config::ModernConfig;
 use crate::group::modern::group::RETRY_INTERVAL;
 use crate::group::modern::group_records::ConsumerGroupState;
@@ -14,14 +16,14 @@ use crate::sync::Arc;
 use crate::types::TopicPartition;
 
 /// Creates a stable group in which `a` and `b` share the 4 partitions of `t`. Also returns the partitions of each.
-fn pair() -> (TestGroup, BTreeSet<TopicIdPartition>, BTreeSet<TopicIdPartition>) {
+fn stable_pair() -> (TestGroup, BTreeSet<TopicIdPartition>, BTreeSet<TopicIdPartition>) {
     let mut group = TestGroup::new(&[("t", 4)]);
-    let all = group.beat(&joining("a", &["t"])).unwrap().assignment.unwrap();
-    group.beat(&joining("b", &["t"])).unwrap();
-    group.pass(SECOND);
-    let of_a = group.beat(&owning("a", group.epoch("a"), &all)).unwrap().assignment.unwrap();
-    group.beat(&owning("a", group.epoch("a"), &of_a)).unwrap();
-    let of_b = group.beat(&beating("b", group.epoch("b"))).unwrap().assignment.unwrap();
+    let all = group.heartbeat(&join_request("a", &["t"])).unwrap().assignment.unwrap();
+    group.heartbeat(&join_request("b", &["t"])).unwrap();
+    group.advance_time(SECOND);
+    let of_a = group.heartbeat(&heartbeat_owning("a", group.epoch("a"), &all)).unwrap().assignment.unwrap();
+    group.heartbeat(&heartbeat_owning("a", group.epoch("a"), &of_a)).unwrap();
+    let of_b = group.heartbeat(&plain_heartbeat("b", group.epoch("b"))).unwrap().assignment.unwrap();
     assert_eq!(group.group.state(), ConsumerGroupState::Stable);
     (group, of_a, of_b)
 }
@@ -30,162 +32,165 @@ fn pair() -> (TestGroup, BTreeSet<TopicIdPartition>, BTreeSet<TopicIdPartition>)
 fn partition_is_revoked_before_it_is_reassigned() {
     let mut group = TestGroup::new(&[("t", 4)]);
     assert_eq!(group.group.state(), ConsumerGroupState::Empty);
-    let first = group.beat(&joining("a", &["t"])).unwrap();
+    let first = group.heartbeat(&join_request("a", &["t"])).unwrap();
     let all = first.assignment.unwrap();
     assert_eq!(group.names(&all), ["t-0", "t-1", "t-2", "t-3"]);
     assert_eq!(group.group.state(), ConsumerGroupState::Stable);
-    let second = group.beat(&joining("b", &["t"])).unwrap();
+    let second = group.heartbeat(&join_request("b", &["t"])).unwrap();
     assert_eq!(second.assignment, Some(BTreeSet::new()));
     assert_eq!(group.group.state(), ConsumerGroupState::Assigning, "the assignment interval has not passed yet");
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     assert_eq!(group.group.state(), ConsumerGroupState::Reconciling);
-    assert_eq!(group.group.members_with_news(&group.topics), ["a", "b"]);
-    let told = group.beat(&beating("a", first.member_epoch)).unwrap();
-    let half = told.assignment.unwrap();
-    assert_eq!((told.member_epoch, group.names(&half)), (first.member_epoch, vec!["t-0".to_owned(), "t-2".to_owned()]));
-    let waiting = group.beat(&beating("b", second.member_epoch)).unwrap();
+    assert_eq!(group.group.members_to_notify(&group.topics), ["a", "b"]);
+    let response = group.heartbeat(&plain_heartbeat("a", first.member_epoch)).unwrap();
+    let half = response.assignment.unwrap();
+    assert_eq!(
+        (response.member_epoch, group.names(&half)),
+        (first.member_epoch, vec!["t-0".to_owned(), "t-2".to_owned()])
+    );
+    let waiting = group.heartbeat(&plain_heartbeat("b", second.member_epoch)).unwrap();
     assert_eq!(waiting.assignment, None);
     assert!(
-        group.group.members_with_news(&group.topics).is_empty(),
+        group.group.members_to_notify(&group.topics).is_empty(),
         "no member can advance until a reports its revocation"
     );
-    let done = group.beat(&owning("a", first.member_epoch, &half)).unwrap();
+    let done = group.heartbeat(&heartbeat_owning("a", first.member_epoch, &half)).unwrap();
     assert_eq!(done.member_epoch, waiting.member_epoch);
-    assert_eq!(group.group.members_with_news(&group.topics), ["b"]);
-    let rest = group.beat(&beating("b", waiting.member_epoch)).unwrap().assignment.unwrap();
+    assert_eq!(group.group.members_to_notify(&group.topics), ["b"]);
+    let rest = group.heartbeat(&plain_heartbeat("b", waiting.member_epoch)).unwrap().assignment.unwrap();
     assert_eq!(group.names(&rest), ["t-1", "t-3"]);
     assert_eq!(group.group.state(), ConsumerGroupState::Stable);
-    assert!(group.group.members_with_news(&group.topics).is_empty());
+    assert!(group.group.members_to_notify(&group.topics).is_empty());
 }
 
 #[test]
 fn partitions_of_a_leaving_member_are_reassigned_immediately() {
-    let (mut group, _, of_b) = pair();
-    group.pass(SECOND);
+    let (mut group, _, of_b) = stable_pair();
+    group.advance_time(SECOND);
     group.leave("a", None, false).unwrap();
     assert_eq!(group.group.next_deadline(), Some(group.now.instant));
-    group.catch_up();
-    assert_eq!(group.group.members_with_news(&group.topics), ["b"]);
-    let all = group.beat(&owning("b", group.epoch("b"), &of_b)).unwrap().assignment.unwrap();
+    group.run_due_changes();
+    assert_eq!(group.group.members_to_notify(&group.topics), ["b"]);
+    let all = group.heartbeat(&heartbeat_owning("b", group.epoch("b"), &of_b)).unwrap().assignment.unwrap();
     assert_eq!(all.len(), 4);
 }
 
 #[test]
 fn member_is_removed_exactly_when_its_session_expires() {
-    let (mut group, ..) = pair();
-    group.pass(10 * SECOND);
-    group.beat(&beating("b", group.epoch("b"))).unwrap();
+    let (mut group, ..) = stable_pair();
+    group.advance_time(10 * SECOND);
+    group.heartbeat(&plain_heartbeat("b", group.epoch("b"))).unwrap();
     let session_end = group.now.instant + 35 * SECOND;
     assert_eq!(group.group.next_deadline(), Some(session_end));
-    group.pass(35 * SECOND - Duration::from_millis(1));
+    group.advance_time(35 * SECOND - Duration::from_millis(1));
     assert_eq!(group.group.describe().members.len(), 2);
-    group.pass(Duration::from_millis(1));
+    group.advance_time(Duration::from_millis(1));
     assert_eq!(group.group.describe().members.len(), 1);
-    assert!(matches!(group.beat(&beating("a", 1)), Err(Refusal::UnknownMemberId)));
+    assert!(matches!(group.heartbeat(&plain_heartbeat("a", 1)), Err(GroupError::UnknownMemberId)));
 }
 
 #[test]
 fn member_that_does_not_revoke_within_the_rebalance_timeout_is_removed() {
     let mut group = TestGroup::new(&[("t", 4)]);
-    let all = group.beat(&joining("a", &["t"])).unwrap().assignment.unwrap();
-    group.beat(&joining("b", &["t"])).unwrap();
-    group.pass(SECOND);
+    let all = group.heartbeat(&join_request("a", &["t"])).unwrap().assignment.unwrap();
+    group.heartbeat(&join_request("b", &["t"])).unwrap();
+    group.advance_time(SECOND);
     for _ in 0..4 {
-        group.beat(&owning("a", group.epoch("a"), &all)).unwrap();
-        group.beat(&beating("b", group.epoch("b"))).unwrap();
-        group.pass(REBALANCE / 4 - Duration::from_millis(1));
+        group.heartbeat(&heartbeat_owning("a", group.epoch("a"), &all)).unwrap();
+        group.heartbeat(&plain_heartbeat("b", group.epoch("b"))).unwrap();
+        group.advance_time(REBALANCE / 4 - Duration::from_millis(1));
     }
     assert_eq!(group.group.describe().members.len(), 2);
-    group.pass(Duration::from_millis(4));
+    group.advance_time(Duration::from_millis(4));
     assert_eq!(group.group.describe().members.len(), 1);
-    assert_eq!(group.beat(&beating("b", group.epoch("b"))).unwrap().assignment.unwrap().len(), 4);
+    assert_eq!(group.heartbeat(&plain_heartbeat("b", group.epoch("b"))).unwrap().assignment.unwrap().len(), 4);
 }
 
 #[test]
 fn unapplied_timer_records_are_retried_after_a_delay() {
-    let (mut group, ..) = pair();
+    let (mut group, ..) = stable_pair();
     group.now.instant += 45 * SECOND;
-    let records = group.group.due(&group.topics, group.now);
+    let records = group.group.due_records(&group.topics, group.now);
     assert!(!records.is_empty());
-    assert!(group.group.due(&group.topics, group.now).is_empty());
+    assert!(group.group.due_records(&group.topics, group.now).is_empty());
     let again = group.group.next_deadline().unwrap();
     assert_eq!(again, group.now.instant + RETRY_INTERVAL);
-    assert_eq!(group.group.due(&group.topics, Now { instant: again, ..group.now }).len(), records.len());
+    assert_eq!(group.group.due_records(&group.topics, EventTime { instant: again, ..group.now }).len(), records.len());
 }
 
 #[test]
 fn topic_change_is_detected_again_after_a_failed_write() {
-    let (mut group, ..) = pair();
+    let (mut group, ..) = stable_pair();
     group.topics.set("t", 6);
     group.now.instant += 45 * SECOND;
-    assert!(!group.group.due(&group.topics, group.now).is_empty());
+    assert!(!group.group.due_records(&group.topics, group.now).is_empty());
     for member_id in ["a", "b"] {
-        group.beat(&beating(member_id, group.epoch(member_id))).unwrap();
+        group.heartbeat(&plain_heartbeat(member_id, group.epoch(member_id))).unwrap();
     }
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     let all: usize = group.group.describe().members.iter().map(|member| member.target.len()).sum();
     assert_eq!(all, 6);
 }
 
 #[test]
 fn heartbeat_changes_nothing_until_its_records_are_applied() {
-    let (mut group, ..) = pair();
+    let (mut group, ..) = stable_pair();
     let before = group.group.describe();
-    group.group.heartbeat(&joining("c", &["t"]), &group.topics, group.now).unwrap();
+    group.group.heartbeat(&join_request("c", &["t"]), &group.topics, group.now).unwrap();
     assert_eq!(group.group.describe(), before);
-    assert!(matches!(group.beat(&beating("c", before.epoch)), Err(Refusal::UnknownMemberId)));
+    assert!(matches!(group.heartbeat(&plain_heartbeat("c", before.epoch)), Err(GroupError::UnknownMemberId)));
 }
 
 #[test]
 fn targets_are_computed_at_most_once_per_interval() {
     let mut group = TestGroup::new(&[("t", 4)]);
-    group.beat(&joining("a", &["t"])).unwrap();
+    group.heartbeat(&join_request("a", &["t"])).unwrap();
     let targets = |group: &TestGroup| group.group.describe().target_epoch;
     let first = targets(&group);
     for member_id in ["b", "c", "d"] {
-        group.beat(&joining(member_id, &["t"])).unwrap();
-        group.pass(SECOND / 4);
+        group.heartbeat(&join_request(member_id, &["t"])).unwrap();
+        group.advance_time(SECOND / 4);
     }
     assert_eq!((targets(&group), group.group.describe().epoch), (first, first + 3));
     assert_eq!(group.group.next_deadline(), Some(group.now.instant + SECOND / 4));
-    group.pass(SECOND / 4);
+    group.advance_time(SECOND / 4);
     assert_eq!(targets(&group), first + 3);
     // If the wall clock is set back, the group must not wait until it reaches the old time again.
     group.now.timestamp -= 1_000_000;
-    group.beat(&joining("e", &["t"])).unwrap();
+    group.heartbeat(&join_request("e", &["t"])).unwrap();
     assert_eq!(targets(&group), first + 4);
 }
 
 #[test]
 fn added_partitions_and_recreated_topics_are_assigned() {
-    let (mut group, ..) = pair();
+    let (mut group, ..) = stable_pair();
     let epoch = group.group.describe().epoch;
     group.topics.set("other", 1);
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     assert_eq!(group.group.describe().epoch, epoch, "an unsubscribed topic must not bump the epoch");
     group.topics.set("t", 6);
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     assert_eq!(group.group.describe().epoch, epoch + 1);
     let all: usize = group.group.describe().members.iter().map(|member| member.target.len()).sum();
     assert_eq!(all, 6);
     group.topics.delete("t");
     group.topics.set("t", 2);
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     let description = group.group.describe();
     let target: Vec<_> = description.members.iter().flat_map(|member| &member.target).collect();
     assert_eq!(target.len(), 2);
-    let told = group.beat(&beating("a", group.epoch("a"))).unwrap().assignment;
-    assert_eq!(told, Some(BTreeSet::new()), "the partitions of the deleted topic must be revoked first");
+    let response = group.heartbeat(&plain_heartbeat("a", group.epoch("a"))).unwrap().assignment;
+    assert_eq!(response, Some(BTreeSet::new()), "the partitions of the deleted topic must be revoked first");
 }
 
 /// An assignor that gives all partitions to the first member in id order, or to the last.
 #[derive(Debug)]
-struct ToOne {
+struct SingleOwnerAssignor {
     name: &'static str,
     to_last: bool,
 }
 
-impl PartitionAssignor for ToOne {
+impl PartitionAssignor for SingleOwnerAssignor {
     fn name(&self) -> &str {
         self.name
     }
@@ -194,8 +199,8 @@ impl PartitionAssignor for ToOne {
         let topics =
             counts.iter().flat_map(|(topic, count)| (0..*count).map(|p| TopicPartition::new(Arc::clone(topic), p)));
         let mut assigned = vec![Vec::new(); members.len()];
-        let at = if self.to_last { members.len() - 1 } else { 0 };
-        assigned[at] = topics.collect();
+        let index = if self.to_last { members.len() - 1 } else { 0 };
+        assigned[index] = topics.collect();
         assigned
     }
 }
@@ -203,27 +208,29 @@ impl PartitionAssignor for ToOne {
 #[test]
 fn assignor_requested_by_most_members_is_used() {
     let assignors: [Arc<dyn PartitionAssignor>; 3] = [
-        Arc::new(Modulo),
-        Arc::new(ToOne { name: "first", to_last: false }),
-        Arc::new(ToOne { name: "last", to_last: true }),
+        Arc::new(ModuloAssignor),
+        Arc::new(SingleOwnerAssignor { name: "first", to_last: false }),
+        Arc::new(SingleOwnerAssignor { name: "last", to_last: true }),
     ];
     let config = ModernConfig { assignment_interval: Duration::ZERO, ..ModernConfig::new(assignors.to_vec()) };
     let mut group = TestGroup::with_config(&[("t", 4)], config);
-    let asking = |member_id, assignor: &str| ConsumerHeartbeat {
+    let requesting = |member_id, assignor: &str| ConsumerHeartbeat {
         assignor: Some(assignor.to_owned()),
-        ..joining(member_id, &["t"])
+        ..join_request(member_id, &["t"])
     };
     let target_sizes = |group: &TestGroup| -> Vec<usize> {
         group.group.describe().members.iter().map(|member| member.target.len()).collect()
     };
-    group.beat(&joining("a", &["t"])).unwrap();
-    group.beat(&joining("b", &["t"])).unwrap();
+    group.heartbeat(&join_request("a", &["t"])).unwrap();
+    group.heartbeat(&join_request("b", &["t"])).unwrap();
     assert_eq!(target_sizes(&group), [2, 2]);
-    group.beat(&asking("c", "last")).unwrap();
+    group.heartbeat(&requesting("c", "last")).unwrap();
     assert_eq!((target_sizes(&group), group.group.describe().assignor), (vec![0, 0, 4], "last".to_owned()));
-    group.beat(&ConsumerHeartbeat { assignor: Some("first".to_owned()), ..beating("a", group.epoch("a")) }).unwrap();
+    group
+        .heartbeat(&ConsumerHeartbeat { assignor: Some("first".to_owned()), ..plain_heartbeat("a", group.epoch("a")) })
+        .unwrap();
     assert_eq!(group.group.describe().assignor, "first", "a tie must go to the earlier configured assignor");
-    group.beat(&asking("d", "last")).unwrap();
+    group.heartbeat(&requesting("d", "last")).unwrap();
     assert_eq!(target_sizes(&group), [0, 0, 0, 4]);
 }
 
@@ -233,25 +240,27 @@ fn pattern_subscription_tracks_matching_topics() {
     let by_pattern = |member_id, pattern: &str| ConsumerHeartbeat {
         topics: None,
         pattern: Some(pattern.to_owned()),
-        ..joining(member_id, &[])
+        ..join_request(member_id, &[])
     };
-    let invalid = group.beat(&by_pattern("a", "orders-(")).unwrap_err();
-    assert!(matches!(invalid, Refusal::InvalidRegularExpression { reason } if reason == "unclosed group"));
-    let assigned = group.beat(&by_pattern("a", "orders-.*")).unwrap().assignment.unwrap();
+    let invalid = group.heartbeat(&by_pattern("a", "orders-(")).unwrap_err();
+    assert!(matches!(invalid, GroupError::InvalidRegularExpression { reason } if reason == "unclosed group"));
+    let assigned = group.heartbeat(&by_pattern("a", "orders-.*")).unwrap().assignment.unwrap();
     assert_eq!(group.names(&assigned), ["orders-eu-0", "orders-us-0"]);
     assert!(group.group.topics().contains("orders-eu") && !group.group.topics().contains("other"));
     group.topics.set("orders-asia", 1);
-    group.pass(SECOND);
-    assert_eq!(group.group.members_with_news(&group.topics), ["a"]);
-    let assigned = group.beat(&beating("a", group.epoch("a"))).unwrap().assignment.unwrap();
+    group.advance_time(SECOND);
+    assert_eq!(group.group.members_to_notify(&group.topics), ["a"]);
+    let assigned = group.heartbeat(&plain_heartbeat("a", group.epoch("a"))).unwrap().assignment.unwrap();
     assert_eq!(assigned.len(), 3);
     // Names and a pattern can be combined. An empty pattern removes the pattern.
     let topics = Some(vec!["other".to_owned()]);
-    group.beat(&ConsumerHeartbeat { topics: topics.clone(), ..beating("a", group.epoch("a")) }).unwrap();
-    group.pass(SECOND);
+    group.heartbeat(&ConsumerHeartbeat { topics: topics.clone(), ..plain_heartbeat("a", group.epoch("a")) }).unwrap();
+    group.advance_time(SECOND);
     assert_eq!(group.group.describe().members[0].target.len(), 4);
-    group.beat(&ConsumerHeartbeat { pattern: Some(String::new()), ..beating("a", group.epoch("a")) }).unwrap();
-    group.pass(SECOND);
+    group
+        .heartbeat(&ConsumerHeartbeat { pattern: Some(String::new()), ..plain_heartbeat("a", group.epoch("a")) })
+        .unwrap();
+    group.advance_time(SECOND);
     assert_eq!(group.group.describe().members[0].target.len(), 1);
     assert!(matches!(
         group.log.iter().rfind(|record| matches!(record, ConsumerGroupRecord::Pattern { .. })),
@@ -262,21 +271,21 @@ fn pattern_subscription_tracks_matching_topics() {
 #[test]
 fn replayed_pattern_is_resolved_again_after_restart() {
     let mut group = TestGroup::new(&[("t1", 1)]);
-    let request = ConsumerHeartbeat { topics: None, pattern: Some("t.".to_owned()), ..joining("a", &[]) };
-    group.beat(&request).unwrap();
+    let request = ConsumerHeartbeat { topics: None, pattern: Some("t.".to_owned()), ..join_request("a", &[]) };
+    group.heartbeat(&request).unwrap();
     group.topics = TestTopics::new(&[("t1", 1), ("t2", 1)]); // the topics version starts again
     group.restart();
-    group.pass(SECOND);
+    group.advance_time(SECOND);
     assert_eq!(group.group.describe().members[0].target.len(), 2);
 }
 
 #[test]
 fn commit_with_an_older_epoch_is_accepted_for_partitions_owned_since_then() {
-    let (mut group, of_a, of_b) = pair();
-    let identity = |group: &TestGroup, member_id: &str, behind| MemberIdentity {
+    let (mut group, of_a, of_b) = stable_pair();
+    let identity = |group: &TestGroup, member_id: &str, epochs_ago| MemberIdentity {
         member_id: member_id.to_owned(),
         instance_id: None,
-        generation: group.epoch(member_id) - behind,
+        generation: group.epoch(member_id) - epochs_ago,
     };
     let check = |group: &TestGroup, member: &MemberIdentity, partition| {
         group.group.check_commit(Some(member), false).and_then(|grant| grant.check(partition))
@@ -287,16 +296,16 @@ fn commit_with_an_older_epoch_is_accepted_for_partitions_owned_since_then() {
     assert!(group.group.check_fetch(Some(&current)).is_ok());
     let late = identity(&group, "a", 1);
     assert!(check(&group, &late, own).is_ok());
-    assert!(matches!(check(&group, &late, other), Err(Refusal::StaleMemberEpoch)));
-    assert!(matches!(check(&group, &late, None), Err(Refusal::StaleMemberEpoch)));
-    assert!(matches!(group.group.check_fetch(Some(&late)), Err(Refusal::StaleMemberEpoch)));
+    assert!(matches!(check(&group, &late, other), Err(GroupError::StaleMemberEpoch)));
+    assert!(matches!(check(&group, &late, None), Err(GroupError::StaleMemberEpoch)));
+    assert!(matches!(group.group.check_fetch(Some(&late)), Err(GroupError::StaleMemberEpoch)));
     // `b` was assigned its partitions only in its latest epoch.
-    assert!(matches!(check(&group, &identity(&group, "b", 1), other), Err(Refusal::StaleMemberEpoch)));
+    assert!(matches!(check(&group, &identity(&group, "b", 1), other), Err(GroupError::StaleMemberEpoch)));
     let early = identity(&group, "a", -1);
-    assert!(matches!(check(&group, &early, own), Err(Refusal::StaleMemberEpoch)));
+    assert!(matches!(check(&group, &early, own), Err(GroupError::StaleMemberEpoch)));
     let unknown = MemberIdentity { member_id: "c".to_owned(), ..current };
-    assert!(matches!(check(&group, &unknown, own), Err(Refusal::UnknownMemberId)));
-    assert!(matches!(group.group.check_commit(None, false), Err(Refusal::UnknownMemberId)));
+    assert!(matches!(check(&group, &unknown, own), Err(GroupError::UnknownMemberId)));
+    assert!(matches!(group.group.check_commit(None, false), Err(GroupError::UnknownMemberId)));
     assert!(group.group.check_commit(None, true).is_ok() && group.group.check_fetch(None).is_ok());
     group.leave("a", None, false).unwrap();
     group.leave("b", None, false).unwrap();
@@ -308,14 +317,14 @@ fn group_tombstones_remove_all_state() {
     let mut group = TestGroup::new(&[("t", 4)]);
     group.write(vec![CoordinatorRecord::ConsumerGroup {
         group: "g".to_owned(),
-        record: ConsumerGroupRecord::PartitionMetadata { is_there: true },
+        record: ConsumerGroupRecord::PartitionMetadata { has_value: true },
     }]);
-    assert!(!group.group.is_unknown());
-    group.beat(&joining_as("i", "a", &["t"])).unwrap();
-    group.beat(&ConsumerHeartbeat { pattern: Some("t".to_owned()), ..joining("b", &["t"]) }).unwrap();
+    assert!(!group.group.has_no_records());
+    group.heartbeat(&static_join_request("i", "a", &["t"])).unwrap();
+    group.heartbeat(&ConsumerHeartbeat { pattern: Some("t".to_owned()), ..join_request("b", &["t"]) }).unwrap();
     let records = group.group.tombstones();
     group.write(records);
-    assert!(group.group.is_unknown());
+    assert!(group.group.has_no_records());
     assert_eq!(group.group.state(), ConsumerGroupState::Empty);
 }
 
@@ -323,20 +332,20 @@ fn group_tombstones_remove_all_state() {
 fn legacy_partition_metadata_is_deleted_with_the_next_epoch() {
     let mut group = TestGroup::new(&[("t", 4)]);
     for record in [
-        ConsumerGroupRecord::PartitionMetadata { is_there: true },
+        ConsumerGroupRecord::PartitionMetadata { has_value: true },
         ConsumerGroupRecord::Epoch(Some(GroupEpoch { epoch: 7, metadata_hash: 0 })),
     ] {
         group.write(vec![CoordinatorRecord::ConsumerGroup { group: "g".to_owned(), record }]);
     }
-    assert_eq!(group.beat(&joining("a", &["t"])).unwrap().member_epoch, 8);
-    assert!(group.log.contains(&ConsumerGroupRecord::PartitionMetadata { is_there: false }));
+    assert_eq!(group.heartbeat(&join_request("a", &["t"])).unwrap().member_epoch, 8);
+    assert!(group.log.contains(&ConsumerGroupRecord::PartitionMetadata { has_value: false }));
 }
 
 #[test]
 fn first_member_of_an_emptied_group_is_assigned_immediately() {
     let mut group = TestGroup::new(&[("t", 4)]);
     for member_id in ["a", "b"] {
-        assert_eq!(group.beat(&joining(member_id, &["t"])).unwrap().assignment.unwrap().len(), 4);
+        assert_eq!(group.heartbeat(&join_request(member_id, &["t"])).unwrap().assignment.unwrap().len(), 4);
         group.leave(member_id, None, false).unwrap();
         assert_eq!(group.group.state(), ConsumerGroupState::Empty);
     }

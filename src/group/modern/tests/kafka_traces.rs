@@ -1,7 +1,7 @@
 //! Replay of random event sequences that were recorded from Kafka's coordinator. This coordinator must give the same
 //! responses and write the same records.
 //!
-//! `tests/kafka/ConsumerGroupStories.java` generates the traces. A line is an event (`topic`, `delete`, `now`, `beat`,
+//! `tests/kafka/ConsumerGroupStories.java` generates the traces. A line is an event (`topic`, `delete`, `now`, `heartbeat`,
 //! `fence`), the response to a heartbeat (`answer`, `refused`), or a record that the event produces.
 
 use std::collections::BTreeSet;
@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::test_assignor::Modulo;
+use super::test_assignor::ModuloAssignor;
 use super::test_topics::TestTopics;
 use crate::clock::{Clock, SystemClock};
-use crate::group::event::{ConsumerHeartbeat, LeavingMember, MemberIdentity, Now, Refusal};
+use crate::group::event::{ConsumerHeartbeat, EventTime, GroupError, LeavingMember, MemberIdentity};
 use crate::group::modern::config::ModernConfig;
 use crate::group::modern::group::ModernGroup;
 use crate::group::record::{CoordinatorRecord, TopicIdPartition};
@@ -28,31 +28,31 @@ fn responses_and_records_match_kafka_traces() {
     lines.reverse();
     while let Some(title) = lines.pop() {
         assert!(title.starts_with("story"), "{title}");
-        Story::new(title).live(&mut lines);
+        TraceReplay::new(title).replay(&mut lines);
     }
 }
 
-struct Story {
+struct TraceReplay {
     title: String,
     group: ModernGroup,
     topics: TestTopics,
     start: Instant,
-    now: Now,
+    now: EventTime,
 }
 
-impl Story {
+impl TraceReplay {
     fn new(title: &str) -> Self {
-        let config = ModernConfig { size_max: 5, ..ModernConfig::new(vec![Arc::new(Modulo)]) };
+        let config = ModernConfig { size_max: 5, ..ModernConfig::new(vec![Arc::new(ModuloAssignor)]) };
         let start = SystemClock.instant();
-        let now = Now { instant: start, timestamp: START };
+        let now = EventTime { instant: start, timestamp: START };
         let group = ModernGroup::new("g", Arc::new(config));
-        Story { title: title.to_owned(), group, topics: TestTopics::default(), start, now }
+        TraceReplay { title: title.to_owned(), group, topics: TestTopics::default(), start, now }
     }
 
     /// Replays the events up to the start of the next trace. `lines` is in reverse order.
-    fn live(&mut self, lines: &mut Vec<&str>) {
+    fn replay(&mut self, lines: &mut Vec<&str>) {
         while let Some(line) = lines.pop_if(|line| !line.starts_with("story")) {
-            let place = format!("{}, {line}, line {} from the end", self.title, lines.len());
+            let location = format!("{}, {line}, line {} from the end", self.title, lines.len());
             let words: Vec<_> = line.split(' ').collect();
             match words[..] {
                 ["topic", name, id, partitions] => {
@@ -62,44 +62,44 @@ impl Story {
                 ["now", timestamp] => {
                     let timestamp: i64 = timestamp.parse().unwrap();
                     let passed = Duration::from_millis((timestamp - START).unsigned_abs());
-                    self.now = Now { instant: self.start + passed, timestamp };
+                    self.now = EventTime { instant: self.start + passed, timestamp };
                     let deadlines = self.group.deadlines(self.now);
-                    let over = deadlines.filter(|(_, deadline)| *deadline <= self.now.instant);
-                    let over: BTreeSet<_> = over.filter_map(|(member_id, _)| member_id).collect();
+                    let expired = deadlines.filter(|(_, deadline)| *deadline <= self.now.instant);
+                    let expired: BTreeSet<_> = expired.filter_map(|(member_id, _)| member_id).collect();
                     let follows = |line: &&&str| ["fence", "record", "state"].iter().any(|word| line.starts_with(word));
                     let events = lines.iter().rev().take_while(follows);
                     let fenced: BTreeSet<_> = events.filter_map(|line| line.strip_prefix("fence ")).collect();
-                    assert_eq!(over, fenced, "{place}");
+                    assert_eq!(expired, fenced, "{location}");
                 }
                 ["fence", member_id] => {
                     let records = self.group.remove(&[member_id.to_owned()], &self.topics, self.now);
-                    self.check_records(records, lines, &place);
+                    self.check_records(records, lines, &location);
                 }
                 ["beat", ..] => {
                     let expected = lines.pop().unwrap();
                     if expected == "refused GROUP_ID_NOT_FOUND" {
-                        assert!(self.group.records.is_unknown(), "{place}");
+                        assert!(self.group.records.has_no_records(), "{location}");
                         continue;
                     }
-                    let (answer, records) = self.beat(&words[1..]);
-                    assert_eq!(answer, expected, "{place}");
+                    let (answer, records) = self.heartbeat(&words[1..]);
+                    assert_eq!(answer, expected, "{location}");
                     if answer.starts_with("answer") {
-                        self.check_records(records, lines, &place);
+                        self.check_records(records, lines, &location);
                     }
                 }
                 ["commit", member_id, epoch, partition, verdict] => {
-                    let committed = self.commit(some(member_id), epoch.parse().unwrap(), partition);
-                    assert_eq!(committed.as_ref().map_or_else(kafka_name, |()| "ok"), verdict, "{place}");
+                    let committed = self.commit(optional(member_id), epoch.parse().unwrap(), partition);
+                    assert_eq!(committed.as_ref().map_or_else(kafka_name, |()| "ok"), verdict, "{location}");
                 }
-                _ => panic!("{place}"),
+                _ => panic!("{location}"),
             }
         }
     }
 
     /// Sends the heartbeat that `words` describe. Returns the response in the trace's text format, and the records.
-    fn beat(&mut self, words: &[&str]) -> (String, Vec<CoordinatorRecord>) {
+    fn heartbeat(&mut self, words: &[&str]) -> (String, Vec<CoordinatorRecord>) {
         let [member_id, epoch, instance_id, timeout, topics, owned] = words[..] else { panic!("{words:?}") };
-        let instance_id = some(instance_id);
+        let instance_id = optional(instance_id);
         let epoch = epoch.parse().unwrap();
         let outcome = if epoch < 0 {
             let (member_id, instance_id) = (Some(member_id.to_owned()), instance_id.map(str::to_owned));
@@ -111,37 +111,37 @@ impl Story {
                 member_id: member_id.to_owned(),
                 member_epoch: epoch,
                 instance_id: instance_id.map(str::to_owned),
-                rebalance_timeout: some(timeout).map(|ms| Duration::from_millis(ms.parse().unwrap())),
-                topics: some(topics).map(|topics| list(topics).map(str::to_owned).collect()),
-                owned: some(owned).map(|owned| list(owned).map(partition).collect()),
+                rebalance_timeout: optional(timeout).map(|ms| Duration::from_millis(ms.parse().unwrap())),
+                topics: optional(topics).map(|topics| list(topics).map(str::to_owned).collect()),
+                owned: optional(owned).map(|owned| list(owned).map(partition).collect()),
                 client_id: format!("c-{member_id}"),
                 client_host: "localhost/127.0.0.1".to_owned(),
                 ..ConsumerHeartbeat::default()
             };
-            let beaten = self.group.heartbeat(&request, &self.topics, self.now);
-            beaten.map(|(records, answer)| {
+            let result = self.group.heartbeat(&request, &self.topics, self.now);
+            result.map(|(records, answer)| {
                 let assignment = answer.assignment.map_or("-".to_owned(), |partitions| text(&partitions));
                 (records, format!("answer {} {assignment}", answer.member_epoch))
             })
         };
         match outcome {
             Ok((records, answer)) => (answer, records),
-            Err(refusal) => (format!("refused {}", kafka_name(&refusal)), Vec::new()),
+            Err(error) => (format!("refused {}", kafka_name(&error)), Vec::new()),
         }
     }
 
-    fn commit(&self, member_id: Option<&str>, generation: i32, partition: &str) -> Result<(), Refusal> {
+    fn commit(&self, member_id: Option<&str>, generation: i32, partition: &str) -> Result<(), GroupError> {
         let member = member_id.map(|id| MemberIdentity { member_id: id.to_owned(), instance_id: None, generation });
         self.group.check_commit(member.as_ref(), false)?.check(Some(self::partition(partition)))
     }
 
     /// Compares `records` with those in the trace, and applies them. Both are sorted first, because Kafka's order
     /// depends on hash maps.
-    fn check_records(&mut self, records: Vec<CoordinatorRecord>, lines: &mut Vec<&str>, place: &str) {
+    fn check_records(&mut self, records: Vec<CoordinatorRecord>, lines: &mut Vec<&str>, location: &str) {
         let mut expected = Vec::new();
         while let Some(line) = lines.pop_if(|line| line.starts_with("record")) {
             let words: Vec<_> = line.split(' ').collect();
-            let value = some(words[2]).map(hex);
+            let value = optional(words[2]).map(hex);
             expected.push(CoordinatorRecord::decode(&hex(words[1]), value.as_deref()).unwrap());
         }
         let mut sorted = records.clone();
@@ -152,19 +152,19 @@ impl Story {
                 key
             });
         }
-        assert_eq!(sorted, expected, "{place}");
+        assert_eq!(sorted, expected, "{location}");
         for record in records {
             let CoordinatorRecord::ConsumerGroup { record, .. } = record else { panic!("{record:?}") };
             self.group.apply(record, self.now);
         }
         let group = &self.group.records;
         let state = format!("state {:?} {} {}", group.state(), group.epoch(), group.target_epoch().epoch);
-        assert_eq!(lines.pop(), Some(&*state), "{place}");
+        assert_eq!(lines.pop(), Some(&*state), "{location}");
     }
 }
 
 /// Parses an optional field of a trace line. `-` means absent, and `=` means an empty list.
-fn some(word: &str) -> Option<&str> {
+fn optional(word: &str) -> Option<&str> {
     Some(word).filter(|word| *word != "-")
 }
 
@@ -188,14 +188,14 @@ fn text(partitions: &BTreeSet<TopicIdPartition>) -> String {
     if items.is_empty() { "=".to_owned() } else { items.join(",") }
 }
 
-fn kafka_name(refusal: &Refusal) -> &'static str {
-    match refusal {
-        Refusal::UnknownMemberId => "UNKNOWN_MEMBER_ID",
-        Refusal::FencedMemberEpoch => "FENCED_MEMBER_EPOCH",
-        Refusal::StaleMemberEpoch => "STALE_MEMBER_EPOCH",
-        Refusal::FencedInstanceId => "FENCED_INSTANCE_ID",
-        Refusal::UnreleasedInstanceId => "UNRELEASED_INSTANCE_ID",
-        Refusal::GroupMaxSizeReached { .. } => "GROUP_MAX_SIZE_REACHED",
+fn kafka_name(error: &GroupError) -> &'static str {
+    match error {
+        GroupError::UnknownMemberId => "UNKNOWN_MEMBER_ID",
+        GroupError::FencedMemberEpoch => "FENCED_MEMBER_EPOCH",
+        GroupError::StaleMemberEpoch => "STALE_MEMBER_EPOCH",
+        GroupError::FencedInstanceId => "FENCED_INSTANCE_ID",
+        GroupError::UnreleasedInstanceId => "UNRELEASED_INSTANCE_ID",
+        GroupError::GroupMaxSizeReached { .. } => "GROUP_MAX_SIZE_REACHED",
         other => panic!("{other:?}"),
     }
 }

@@ -9,9 +9,9 @@ use crate::types::TopicPartition;
 /// An assignor that gives partition p of a topic to subscriber p mod n, so that many partitions move when the
 /// membership changes.
 #[derive(Debug)]
-pub(super) struct Modulo;
+pub(super) struct ModuloAssignor;
 
-impl PartitionAssignor for Modulo {
+impl PartitionAssignor for ModuloAssignor {
     fn name(&self) -> &str {
         "modulo"
     }
@@ -23,7 +23,8 @@ impl PartitionAssignor for Modulo {
     ) -> Vec<Vec<TopicPartition>> {
         let mut assigned = vec![Vec::new(); members.len()];
         for (topic, count) in partition_counts {
-            let subscribers: Vec<_> = (0..members.len()).filter(|at| members[*at].topics.contains(topic)).collect();
+            let subscribers: Vec<_> =
+                (0..members.len()).filter(|index| members[*index].topics.contains(topic)).collect();
             for (partition, subscriber) in (0..*count).zip(subscribers.iter().cycle()) {
                 assigned[*subscriber].push(TopicPartition::new(Arc::clone(topic), partition));
             }

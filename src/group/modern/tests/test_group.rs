@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::test_assignor::Modulo;
+use super::test_assignor::ModuloAssignor;
 use super::test_topics::TestTopics;
 use crate::clock::{Clock, SystemClock};
-use crate::group::event::{ConsumerHeartbeat, HeartbeatAnswer, LeavingMember, Now, Refusal};
+use crate::group::event::{ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember};
 use crate::group::modern::config::ModernConfig;
 use crate::group::modern::group::ModernGroup;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, TopicIdPartition};
@@ -23,7 +23,7 @@ pub(super) struct TestGroup {
     pub(super) config: Arc<ModernConfig>,
     pub(super) group: ModernGroup,
     pub(super) topics: TestTopics,
-    pub(super) now: Now,
+    pub(super) now: EventTime,
     /// All records written so far.
     pub(super) log: Vec<ConsumerGroupRecord>,
 }
@@ -31,7 +31,7 @@ pub(super) struct TestGroup {
 impl TestGroup {
     /// Creates an empty group. `topics` has the name and partition count of each topic.
     pub(super) fn new(topics: &[(&str, i32)]) -> Self {
-        TestGroup::with_config(topics, ModernConfig::new(vec![Arc::new(Modulo)]))
+        TestGroup::with_config(topics, ModernConfig::new(vec![Arc::new(ModuloAssignor)]))
     }
 
     pub(super) fn with_config(topics: &[(&str, i32)], config: ModernConfig) -> Self {
@@ -41,32 +41,32 @@ impl TestGroup {
             group: ModernGroup::new("g", Arc::clone(&config)),
             config,
             topics: TestTopics::new(topics),
-            now: Now { instant: *START.get_or_init(|| SystemClock.instant()), timestamp: 1_700_000_000_000 },
+            now: EventTime { instant: *START.get_or_init(|| SystemClock.instant()), timestamp: 1_700_000_000_000 },
             log: Vec::new(),
         }
     }
 
     /// Advances the clock by `time`, and runs the timers that are then due.
-    pub(super) fn pass(&mut self, time: Duration) {
+    pub(super) fn advance_time(&mut self, time: Duration) {
         self.now.instant += time;
         self.now.timestamp += i64::try_from(time.as_millis()).unwrap();
-        self.catch_up();
+        self.run_due_changes();
     }
 
     /// Runs the due timers and applies topic changes, until nothing is left to do.
-    pub(super) fn catch_up(&mut self) {
+    pub(super) fn run_due_changes(&mut self) {
         while self.group.next_deadline().is_some_and(|deadline| deadline <= self.now.instant) {
-            let records = self.group.due(&self.topics, self.now);
+            let records = self.group.due_records(&self.topics, self.now);
             self.write(records);
         }
-        let records = self.group.due(&self.topics, self.now);
+        let records = self.group.due_records(&self.topics, self.now);
         self.write(records);
     }
 
-    pub(super) fn beat(&mut self, request: &ConsumerHeartbeat) -> Result<HeartbeatAnswer, Refusal> {
-        let (records, answer) = self.group.heartbeat(request, &self.topics, self.now)?;
+    pub(super) fn heartbeat(&mut self, request: &ConsumerHeartbeat) -> Result<ConsumerHeartbeatResponse, GroupError> {
+        let (records, response) = self.group.heartbeat(request, &self.topics, self.now)?;
         self.write(records);
-        Ok(answer)
+        Ok(response)
     }
 
     pub(super) fn leave(
@@ -74,7 +74,7 @@ impl TestGroup {
         member_id: &str,
         instance_id: Option<&str>,
         will_return: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GroupError> {
         let leaving =
             LeavingMember { member_id: Some(member_id.to_owned()), instance_id: instance_id.map(str::to_owned) };
         let records = self.group.leave(&leaving, will_return, &self.topics, self.now)?;
@@ -110,22 +110,22 @@ impl TestGroup {
 }
 
 /// Builds the heartbeat by which a new member joins and subscribes to `topics`.
-pub(super) fn joining(member_id: &str, topics: &[&str]) -> ConsumerHeartbeat {
+pub(super) fn join_request(member_id: &str, topics: &[&str]) -> ConsumerHeartbeat {
     ConsumerHeartbeat {
         rebalance_timeout: Some(REBALANCE),
         topics: Some(topics.iter().map(|topic| (*topic).to_owned()).collect()),
         owned: Some(BTreeSet::new()),
-        ..beating(member_id, 0)
+        ..plain_heartbeat(member_id, 0)
     }
 }
 
 /// Builds the heartbeat by which a new static member joins.
-pub(super) fn joining_as(instance_id: &str, member_id: &str, topics: &[&str]) -> ConsumerHeartbeat {
-    ConsumerHeartbeat { instance_id: Some(instance_id.to_owned()), ..joining(member_id, topics) }
+pub(super) fn static_join_request(instance_id: &str, member_id: &str, topics: &[&str]) -> ConsumerHeartbeat {
+    ConsumerHeartbeat { instance_id: Some(instance_id.to_owned()), ..join_request(member_id, topics) }
 }
 
 /// Builds a minimal heartbeat that changes nothing.
-pub(super) fn beating(member_id: &str, member_epoch: i32) -> ConsumerHeartbeat {
+pub(super) fn plain_heartbeat(member_id: &str, member_epoch: i32) -> ConsumerHeartbeat {
     ConsumerHeartbeat {
         member_id: member_id.to_owned(),
         member_epoch,
@@ -136,6 +136,10 @@ pub(super) fn beating(member_id: &str, member_epoch: i32) -> ConsumerHeartbeat {
 }
 
 /// Builds a heartbeat that reports the member's owned partitions.
-pub(super) fn owning(member_id: &str, member_epoch: i32, owned: &BTreeSet<TopicIdPartition>) -> ConsumerHeartbeat {
-    ConsumerHeartbeat { owned: Some(owned.clone()), ..beating(member_id, member_epoch) }
+pub(super) fn heartbeat_owning(
+    member_id: &str,
+    member_epoch: i32,
+    owned: &BTreeSet<TopicIdPartition>,
+) -> ConsumerHeartbeat {
+    ConsumerHeartbeat { owned: Some(owned.clone()), ..plain_heartbeat(member_id, member_epoch) }
 }

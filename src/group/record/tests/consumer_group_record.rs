@@ -9,7 +9,7 @@ use super::samples::{bytes, decoded, encoded};
 use crate::group::record::consumer_group_record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern, TargetEpoch};
 use crate::group::record::consumer_member::{ClassicMember, ConsumerMember};
 use crate::group::record::coordinator_record::CoordinatorRecord;
-use crate::group::record::error::Unwritable;
+use crate::group::record::error::RecordEncodeError;
 use crate::group::record::member_assignment::{MemberAssignment, MemberState, TopicIdPartition};
 
 const GROUP_KEY: &str = "00 02 67 31";
@@ -126,7 +126,7 @@ fn tombstone_has_the_key_of_the_record_it_deletes() {
     let member_id = "m-1".to_owned();
     for (record, key) in [
         (ConsumerGroupRecord::Epoch(None), "00 03 00 02 67 31"),
-        (ConsumerGroupRecord::PartitionMetadata { is_there: false }, "00 04 00 02 67 31"),
+        (ConsumerGroupRecord::PartitionMetadata { has_value: false }, "00 04 00 02 67 31"),
         (
             ConsumerGroupRecord::Member { member_id: member_id.clone(), member: None },
             "00 05 00 02 67 31 00 03 6d 2d 31",
@@ -147,10 +147,10 @@ fn tombstone_has_the_key_of_the_record_it_deletes() {
 #[test]
 fn legacy_partition_metadata_decodes_but_cannot_be_encoded() {
     let value = format!("00 00 02 {TOPIC_1} 02 74 00 00 00 01 01 00 00");
-    let record = in_group(ConsumerGroupRecord::PartitionMetadata { is_there: true });
+    let record = in_group(ConsumerGroupRecord::PartitionMetadata { has_value: true });
     assert_eq!(decoded("00 04 00 02 67 31", &value), Ok(record.clone()));
-    let refused = record.encode(&mut Vec::new(), &mut Vec::new());
-    assert_eq!(refused, Err(Unwritable::Skipped { record_type: 4 }));
+    let result = record.encode(&mut Vec::new(), &mut Vec::new());
+    assert_eq!(result, Err(RecordEncodeError::Skipped { record_type: 4 }));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::samples::*;
 use super::strategies::any_record;
 use crate::group::record::committed_offset::CommittedOffset;
 use crate::group::record::coordinator_record::CoordinatorRecord;
-use crate::group::record::error::{MalformedOffsets, Unwritable};
+use crate::group::record::error::{RecordDecodeError, RecordEncodeError};
 use crate::primitive::Malformed;
 
 #[test]
@@ -15,7 +15,7 @@ fn tombstone_has_a_null_value() {
     }
     let empty_value = CoordinatorRecord::decode(&bytes(GROUP_KEY), Some(&[]));
     let malformed = Malformed::UnexpectedEnd { needed: 2, left: 0 };
-    assert_eq!(empty_value, Err(MalformedOffsets::Value(malformed)));
+    assert_eq!(empty_value, Err(RecordDecodeError::Value(malformed)));
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn unknown_record_types_are_skipped() {
         key.extend([0xff; 5]);
         assert_eq!(CoordinatorRecord::decode(&key, Some(&[0xff; 5])), Ok(skipped.clone()));
         let (mut key, mut value) = (vec![1], vec![2]);
-        assert_eq!(skipped.encode(&mut key, &mut value), Err(Unwritable::Skipped { record_type }));
+        assert_eq!(skipped.encode(&mut key, &mut value), Err(RecordEncodeError::Skipped { record_type }));
         assert_eq!((key, value), (vec![1], vec![2]));
     }
 }
@@ -38,8 +38,8 @@ fn unknown_value_versions_are_rejected() {
         for version in [-1, 5, i16::MIN, i16::MAX] {
             let mut value = version.to_be_bytes().to_vec();
             value.extend([0; 40]);
-            let refused = CoordinatorRecord::decode(&bytes(key), Some(&value));
-            assert_eq!(refused, Err(MalformedOffsets::UnknownVersion { record_type, version }));
+            let result = CoordinatorRecord::decode(&bytes(key), Some(&value));
+            assert_eq!(result, Err(RecordDecodeError::UnknownVersion { record_type, version }));
         }
     }
 }
@@ -48,8 +48,8 @@ fn unknown_value_versions_are_rejected() {
 fn trailing_bytes_are_rejected() {
     let trailing = Malformed::TrailingBytes { left: 1 };
     for (key, value) in [(COMMIT_KEY, COMMIT_V0), (COMMIT_KEY, COMMIT_V4), (GROUP_KEY, EMPTY_GROUP_V3)] {
-        assert_eq!(decoded(&format!("{key} 00"), value), Err(MalformedOffsets::Key(trailing)));
-        assert_eq!(decoded(key, &format!("{value} 00")), Err(MalformedOffsets::Value(trailing)));
+        assert_eq!(decoded(&format!("{key} 00"), value), Err(RecordDecodeError::Key(trailing)));
+        assert_eq!(decoded(key, &format!("{value} 00")), Err(RecordDecodeError::Value(trailing)));
     }
 }
 
@@ -63,12 +63,12 @@ fn every_truncation_is_rejected() {
     for (key, value) in whole {
         CoordinatorRecord::decode(&key, Some(&value)).unwrap();
         for len in 0..key.len() {
-            let cut = CoordinatorRecord::decode(&key[..len], Some(&value));
-            assert!(matches!(cut, Err(MalformedOffsets::Key(_))), "{len} of {key:?}");
+            let truncated = CoordinatorRecord::decode(&key[..len], Some(&value));
+            assert!(matches!(truncated, Err(RecordDecodeError::Key(_))), "{len} of {key:?}");
         }
         for len in 0..value.len() {
-            let cut = CoordinatorRecord::decode(&key, Some(&value[..len]));
-            assert!(matches!(cut, Err(MalformedOffsets::Value(_))), "{len} of {value:?}");
+            let truncated = CoordinatorRecord::decode(&key, Some(&value[..len]));
+            assert!(matches!(truncated, Err(RecordDecodeError::Value(_))), "{len} of {value:?}");
         }
     }
 }
@@ -77,14 +77,14 @@ fn every_truncation_is_rejected() {
 fn huge_declared_count_fails_without_allocating() {
     let huge = EMPTY_GROUP_V3.strip_suffix("00 00 00 00").unwrap().to_owned() + "7f ff ff ff";
     let malformed = Malformed::UnexpectedEnd { needed: 2, left: 0 };
-    assert_eq!(decoded(GROUP_KEY, &huge), Err(MalformedOffsets::Value(malformed)));
+    assert_eq!(decoded(GROUP_KEY, &huge), Err(RecordDecodeError::Value(malformed)));
 }
 
 #[test]
 fn invalid_utf_8_is_rejected() {
     let not_utf8 = Malformed::NotUtf8;
-    assert_eq!(decoded("00 02 00 02 c3 28", EMPTY_GROUP_V3), Err(MalformedOffsets::Key(not_utf8)));
-    assert_eq!(decoded(COMMIT_KEY, &COMMIT_V0.replace("6d", "80")), Err(MalformedOffsets::Value(not_utf8)));
+    assert_eq!(decoded("00 02 00 02 c3 28", EMPTY_GROUP_V3), Err(RecordDecodeError::Key(not_utf8)));
+    assert_eq!(decoded(COMMIT_KEY, &COMMIT_V0.replace("6d", "80")), Err(RecordDecodeError::Value(not_utf8)));
 }
 
 #[test]
@@ -131,11 +131,11 @@ proptest! {
     }
 
     #[test]
-    fn randomly_truncated_records_are_rejected(record in any_record(), cut in any::<prop::sample::Index>()) {
+    fn randomly_truncated_records_are_rejected(record in any_record(), truncated in any::<prop::sample::Index>()) {
         let (key, value) = encoded(&record);
-        prop_assert!(CoordinatorRecord::decode(&key[..cut.index(key.len())], value.as_deref()).is_err());
+        prop_assert!(CoordinatorRecord::decode(&key[..truncated.index(key.len())], value.as_deref()).is_err());
         if let Some(value) = value {
-            prop_assert!(CoordinatorRecord::decode(&key, Some(&value[..cut.index(value.len())])).is_err());
+            prop_assert!(CoordinatorRecord::decode(&key, Some(&value[..truncated.index(value.len())])).is_err());
         }
     }
 

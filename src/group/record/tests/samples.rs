@@ -1,6 +1,6 @@
 //! Sample records and their encodings, for tests.
 
-use crate::group::record::error::MalformedOffsets;
+use crate::group::record::error::RecordDecodeError;
 use crate::group::record::group_metadata::MemberMetadata;
 use crate::group::record::{CommittedOffset, CoordinatorRecord, GroupMetadata};
 use crate::primitive::{Encoding, Writer};
@@ -116,6 +116,6 @@ pub(in crate::group::record) fn encoded(record: &CoordinatorRecord) -> (Vec<u8>,
     (key, has_value.then_some(value))
 }
 
-pub(in crate::group::record) fn decoded(key: &str, value: &str) -> Result<CoordinatorRecord, MalformedOffsets> {
+pub(in crate::group::record) fn decoded(key: &str, value: &str) -> Result<CoordinatorRecord, RecordDecodeError> {
     CoordinatorRecord::decode(&bytes(key), Some(&bytes(value)))
 }

@@ -4,9 +4,9 @@
 use super::samples::bytes;
 use crate::group::record::CoordinatorRecord;
 use crate::group::record::consumer_group_record::GroupEpoch;
-use crate::group::record::error::Unwritable;
+use crate::group::record::error::RecordEncodeError;
 use crate::group::record::share_group_record::{EPOCH, ShareGroupRecord, SharedTopic, SharedTopics, TOPICS};
-use crate::topic::id_text;
+use crate::topic::encode_topic_id;
 
 const RECORDS: &str = include_str!("../../../../tests/fixtures/kafka-4.2.1-share-records.tsv");
 
@@ -26,7 +26,7 @@ fn text(group: &str, record: &ShareGroupRecord) -> String {
 }
 
 fn topics_text(topics: &SharedTopics) -> String {
-    let name = |id, name: &str| format!(r#""topicId":"{}","topicName":"{name}""#, id_text(id));
+    let name = |id, name: &str| format!(r#""topicId":"{}","topicName":"{name}""#, encode_topic_id(id));
     let shared = |topics: &[SharedTopic]| {
         let text = |topic: &SharedTopic| {
             let partitions = topic.partitions.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
@@ -55,13 +55,13 @@ fn kafka_share_group_records_decode_and_encode_identically() {
         let read = CoordinatorRecord::decode(&key, value.as_deref()).unwrap();
         let CoordinatorRecord::ShareGroup { group, record } = &read else { panic!("{read:?}") };
         assert_eq!(text(group, record), expected);
-        let is_of_now = version == "now"; // later versions may have more fields
-        if is_of_now {
+        let is_current_version = version == "now"; // later versions may have more fields
+        if is_current_version {
             let (mut written_key, mut written) = (Vec::new(), Vec::new());
             let has_value = read.encode(&mut written_key, &mut written).unwrap();
             assert_eq!((written_key, has_value.then_some(written)), (key, value), "{expected}");
         }
-        counts[usize::from(is_of_now)] += 1;
+        counts[usize::from(is_current_version)] += 1;
     }
     assert_eq!(counts, [10, 30]);
 }
@@ -80,14 +80,14 @@ fn membership_records_are_written_only_as_tombstones() {
         (13, member_id.clone(), "00 0d 00 01 67 00 01 6d"),
         (14, member_id, "00 0e 00 01 67 00 01 6d"),
     ] {
-        let of = |is_there| {
-            let record = ShareGroupRecord::Members { record_type, member_id: member_id.clone(), is_there };
+        let of = |has_value| {
+            let record = ShareGroupRecord::Members { record_type, member_id: member_id.clone(), has_value };
             CoordinatorRecord::ShareGroup { group: "g".to_owned(), record }
         };
         assert_eq!(CoordinatorRecord::decode(&bytes(key), Some(&[0xff; 5])), Ok(of(true)));
         assert_eq!(CoordinatorRecord::decode(&bytes(key), None), Ok(of(false)));
         let (mut written_key, mut written) = (Vec::new(), Vec::new());
-        assert_eq!(of(true).encode(&mut written_key, &mut written), Err(Unwritable::Skipped { record_type }));
+        assert_eq!(of(true).encode(&mut written_key, &mut written), Err(RecordEncodeError::Skipped { record_type }));
         assert_eq!(of(false).encode(&mut written_key, &mut written), Ok(false));
         assert_eq!((written_key, written), (bytes(key), Vec::new()));
     }

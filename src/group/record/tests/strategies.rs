@@ -93,7 +93,7 @@ fn any_consumer_group_record() -> impl Strategy<Value = ConsumerGroupRecord> {
     let target_epoch = (any::<i32>(), timestamp).prop_map(|(epoch, timestamp)| TargetEpoch { epoch, timestamp });
     prop_oneof![
         option::of(epoch).prop_map(ConsumerGroupRecord::Epoch),
-        Just(ConsumerGroupRecord::PartitionMetadata { is_there: false }),
+        Just(ConsumerGroupRecord::PartitionMetadata { has_value: false }),
         (".{0,9}", option::of(any_consumer_member()))
             .prop_map(|(member_id, member)| ConsumerGroupRecord::Member { member_id, member }),
         option::of(target_epoch).prop_map(ConsumerGroupRecord::TargetEpoch),

@@ -25,61 +25,61 @@ use std::io;
 use std::ops::Range;
 
 pub(crate) use self::plan::LeftoverPlan;
-use super::quarantine::set_aside;
-use super::recover::{LeftBy, corrupt};
+use super::quarantine::quarantine_file;
+use super::recover::{LastShutdown, corruption_error};
 use super::report::DamagedFile;
 use crate::error::{Error, Result};
 use crate::log::flush::checkpoint::Checkpoint;
-use crate::log::log::LogPlace;
-use crate::segment::{CLEANED, End, SWAP, SegmentFile};
-use crate::sys::{INHERITED_BESIDE, SEGMENT_BESIDE, SyncPoint};
+use crate::log::log::LogContext;
+use crate::segment::{CLEANED, SWAP, SegmentEnd, SegmentFile};
+use crate::sys::{SEGMENT_TEMPORARY, SyncPoint, UNVERIFIED_TEMPORARY};
 use crate::types::{Offset, OnCorruption};
 
 const DELETED: &str = ".deleted";
 
 /// Temporary names of copies that replace a segment.
-const SEGMENT_COPIES: [&str; 2] = [SEGMENT_BESIDE, INHERITED_BESIDE];
+const SEGMENT_COPIES: [&str; 2] = [SEGMENT_TEMPORARY, UNVERIFIED_TEMPORARY];
 
 /// Extensions of the files that are named after an offset.
-const KINDS: [&str; 5] = ["log", "index", "timeindex", "txnindex", "snapshot"];
+const EXTENSIONS: [&str; 5] = ["log", "index", "timeindex", "txnindex", "snapshot"];
 
 /// The result of [`resolve_leftovers`].
 #[derive(Debug, Default)]
-pub(in crate::log) struct Resolved {
+pub(in crate::log) struct ResolvedLeftovers {
     /// Number of leftover files that were renamed or deleted.
     pub(in crate::log) count: usize,
     /// The files that were quarantined.
-    pub(in crate::log) kept: Vec<DamagedFile>,
+    pub(in crate::log) quarantined: Vec<DamagedFile>,
 }
 
 /// Completes committed replacements and deletes redundant leftovers. `names` lists the partition's directory.
 pub(in crate::log) fn resolve_leftovers(
-    place: &LogPlace,
+    context: &LogContext,
     names: &[String],
     checkpoint: Option<Checkpoint>,
-    left_by: LeftBy,
-) -> Result<Resolved> {
-    let refused = |what, error| Error::io(what, &place.dir, error).in_partition(&place.partition);
+    left_by: LastShutdown,
+) -> Result<ResolvedLeftovers> {
+    let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
     // The search for superseded segments costs one read per compacted segment. A process kill cannot undo a deletion,
     // so it needs none.
     let may_have_superseded = checkpoint.is_some_and(|checkpoint| match left_by {
-        LeftBy::Kill => false,
-        LeftBy::Crash => checkpoint.gaps_below > 0,
-        LeftBy::Close => {
-            checkpoint.gaps_below > 0 && (checkpoint.cleaner_offset > 0 || place.config.get_retention_share_hold())
+        LastShutdown::Kill => false,
+        LastShutdown::Crash => checkpoint.gaps_below > 0,
+        LastShutdown::Close => {
+            checkpoint.gaps_below > 0 && (checkpoint.cleaner_offset > 0 || context.config.get_retention_share_hold())
         }
     });
     if !may_have_superseded && !names.iter().any(|name| is_leftover(name) || SEGMENT_COPIES.contains(&name.as_str())) {
-        return Ok(Resolved::default());
+        return Ok(ResolvedLeftovers::default());
     }
-    let entries = place.disk.list(&place.dir).map_err(|error| refused("list the directory", error))?;
+    let entries = context.disk.list(&context.dir).map_err(|error| io_error("list the directory", error))?;
     let files: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
-    let plan = LeftoverPlan::of(&*place.disk, &place.dir, &files, checkpoint);
-    let plan = plan.map_err(|error| refused("read the leftovers of a replacement in", error))?;
+    let plan = LeftoverPlan::examine(&*context.disk, &context.dir, &files, checkpoint);
+    let plan = plan.map_err(|error| io_error("read the leftovers of a replacement in", error))?;
     if let Some((name, end, damage)) = &plan.corrupt {
-        return Err(corrupt(
-            place,
-            &place.dir.join(name),
+        return Err(corruption_error(
+            context,
+            &context.dir.join(name),
             *end,
             format!("a replacement of segments is damaged: {damage}"),
         ));
@@ -88,13 +88,18 @@ pub(in crate::log) fn resolve_leftovers(
     let blocking = plan.only_copies.iter().find(|(name, _)| !SEGMENT_COPIES.contains(&name.as_str()));
     if let Some((name, offset)) = blocking
         && checkpoint.is_some()
-        && place.config.get_on_corruption() == OnCorruption::Fail
+        && context.config.get_on_corruption() == OnCorruption::Fail
     {
         let reason = "this file is marked as obsolete, but no segment holds its records: restore the missing segment, or remove \
                       the suffix after `.log` to use this file, or move it out of the directory to give up the records";
-        return Err(corrupt(place, &place.dir.join(name), End { offset: *offset, file_pos: 0 }, reason.to_owned()));
+        return Err(corruption_error(
+            context,
+            &context.dir.join(name),
+            SegmentEnd { offset: *offset, file_pos: 0 },
+            reason.to_owned(),
+        ));
     }
-    carry_out(place, steps(&plan, &files)).map_err(|error| refused("finish the replacement of segments in", error))
+    run_steps(context, steps(&plan, &files)).map_err(|error| io_error("finish the replacement of segments in", error))
 }
 
 /// Returns whether the file name belongs to a leftover of a segment replacement.
@@ -115,8 +120,8 @@ pub(in crate::log) fn covered_files<'a>(
 }
 
 /// Rolls back an unfinished replacement that no reader has seen. The first step revokes its commit.
-pub(in crate::log) fn take_back(place: &LogPlace) -> io::Result<()> {
-    let (disk, dir) = (&*place.disk, &*place.dir);
+pub(in crate::log) fn roll_back_replacement(context: &LogContext) -> io::Result<()> {
+    let (disk, dir) = (&*context.disk, &*context.dir);
     let names = disk.names(dir)?;
     let swapped = names.iter().filter_map(|name| Some((name, name.strip_suffix(SWAP)?)));
     if let Some((name, stem)) = swapped.min() {
@@ -132,35 +137,38 @@ pub(in crate::log) fn take_back(place: &LogPlace) -> io::Result<()> {
 
 /// One file operation of the cleanup. The operations run in order, and the next open completes any that a crash
 /// interrupts.
-enum Step {
+enum CleanupStep {
     Remove(String),
     /// Deletes a file and ignores a failure, because the file only wastes space.
     Discard(String),
     Rename(String, String),
     /// Quarantines a file, and reports the given reason.
-    SetAside(String, String),
+    Quarantine(String, String),
     /// Makes the earlier steps durable before the later ones. Otherwise a power cut could leave a replaced file beside a
     /// replacement that has already lost its suffix.
     Sync,
 }
 
-fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<Step> {
+fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<CleanupStep> {
     let mut steps = Vec::new();
     for (name, offset) in &plan.only_copies {
-        steps.push(Step::SetAside(name.clone(), format!("no segment holds its records from offset {offset} on")));
+        steps.push(CleanupStep::Quarantine(
+            name.clone(),
+            format!("no segment holds its records from offset {offset} on"),
+        ));
     }
     for name in files {
         match base_of(name).filter(|base| plan.superseded.contains(base) && !name.ends_with(".snapshot")) {
             Some(_) if SegmentFile::Log.base_of(name).is_some() => {
-                steps.push(Step::SetAside(name.clone(), "an earlier segment has replaced it".to_owned()));
+                steps.push(CleanupStep::Quarantine(name.clone(), "an earlier segment has replaced it".to_owned()));
             }
-            Some(_) => steps.push(Step::Remove(name.clone())),
+            Some(_) => steps.push(CleanupStep::Remove(name.clone())),
             None => {}
         }
     }
     let redundant = || files.iter().filter(|name| plan.only_copies.iter().all(|(kept, _)| kept != *name));
     let ending_in = |suffix| redundant().filter_map(move |name| Some((base_of(name.strip_suffix(suffix)?)?, name)));
-    let remove = |(_, name): (Offset, &String)| Step::Remove(name.clone());
+    let remove = |(_, name): (Offset, &String)| CleanupStep::Remove(name.clone());
     // An index follows its `.log.swap`. One without it belongs to a segment that has its final name already.
     let is_installed = |(base, _): &(Offset, &String)| {
         let has_log = files.contains(&format!("{base:020}.log{SWAP}"));
@@ -169,7 +177,7 @@ fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<Step> {
     let (installed, mut rejected): (Vec<_>, Vec<_>) = ending_in(SWAP).partition(is_installed);
     rejected.sort_by_key(|(_, name)| name.ends_with(".log.swap")); // so that no index is left without its `.log.swap`
     steps.extend(rejected.into_iter().map(remove));
-    steps.push(Step::Sync);
+    steps.push(CleanupStep::Sync);
     // Delete in descending order, because the smallest `.cleaned` marks which files are uncommitted.
     steps.extend(ending_in(CLEANED).rev().map(remove));
     // Delete the old file before its `.swap` is renamed over it, as Kafka does.
@@ -177,42 +185,45 @@ fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<Step> {
         plan.replaces(*base) && (!plan.superseded.contains(base) || name.ends_with(".snapshot"))
     };
     steps.extend(ending_in("").filter(is_replaced).map(remove));
-    steps.push(Step::Sync);
+    steps.push(CleanupStep::Sync);
     for (_, name) in installed {
-        steps.extend([Step::Rename(name.clone(), name.strip_suffix(SWAP).unwrap_or(name).to_owned()), Step::Sync]);
+        steps.extend([
+            CleanupStep::Rename(name.clone(), name.strip_suffix(SWAP).unwrap_or(name).to_owned()),
+            CleanupStep::Sync,
+        ]);
     }
     steps.extend(ending_in(DELETED).map(remove));
-    if steps.iter().all(|step| matches!(step, Step::Sync)) {
+    if steps.iter().all(|step| matches!(step, CleanupStep::Sync)) {
         steps.clear();
     }
-    steps.extend(redundant().filter(|name| SEGMENT_COPIES.contains(&name.as_str())).cloned().map(Step::Discard));
+    steps.extend(redundant().filter(|name| SEGMENT_COPIES.contains(&name.as_str())).cloned().map(CleanupStep::Discard));
     steps
 }
 
-fn carry_out(place: &LogPlace, steps: Vec<Step>) -> io::Result<Resolved> {
-    let (disk, dir) = (&*place.disk, &*place.dir);
-    let count = steps.iter().filter(|step| !matches!(step, Step::Sync | Step::Discard(_))).count();
+fn run_steps(context: &LogContext, steps: Vec<CleanupStep>) -> io::Result<ResolvedLeftovers> {
+    let (disk, dir) = (&*context.disk, &*context.dir);
+    let count = steps.iter().filter(|step| !matches!(step, CleanupStep::Sync | CleanupStep::Discard(_))).count();
     let mut kept = Vec::new();
     for step in steps {
         match step {
-            Step::Remove(name) => disk.remove_file(&dir.join(name))?,
-            Step::Discard(name) => _ = disk.remove_file(&dir.join(name)),
-            Step::Rename(from, to) => disk.rename(&dir.join(from), &dir.join(to))?,
-            Step::SetAside(name, why) => {
+            CleanupStep::Remove(name) => disk.remove_file(&dir.join(name))?,
+            CleanupStep::Discard(name) => _ = disk.remove_file(&dir.join(name)),
+            CleanupStep::Rename(from, to) => disk.rename(&dir.join(from), &dir.join(to))?,
+            CleanupStep::Quarantine(name, reason) => {
                 let path = dir.join(name);
-                if let Some(side_file) = set_aside(disk, &path, disk.entry(&path)?.len)? {
-                    kept.push(DamagedFile::new(path, format!("{why}: kept as {}", side_file.display())));
+                if let Some(quarantine_path) = quarantine_file(disk, &path, disk.entry(&path)?.len)? {
+                    kept.push(DamagedFile::new(path, format!("{reason}: kept as {}", quarantine_path.display())));
                 }
             }
-            Step::Sync => disk.sync_dir(dir, SyncPoint::ReplacementStep)?,
+            CleanupStep::Sync => disk.sync_dir(dir, SyncPoint::ReplacementStep)?,
         }
     }
-    Ok(Resolved { count, kept }) // the next open repeats any step that a power cut undoes
+    Ok(ResolvedLeftovers { count, quarantined: kept }) // the next open repeats any step that a power cut undoes
 }
 
 /// Returns the offset in the name of a log file, or `None` for any other name.
 fn base_of(name: &str) -> Option<Offset> {
     let (stem, kind) = name.split_once('.')?;
     let is_offset = stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit());
-    if is_offset && KINDS.contains(&kind) { stem.parse().ok() } else { None }
+    if is_offset && EXTENSIONS.contains(&kind) { stem.parse().ok() } else { None }
 }

@@ -5,11 +5,11 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use super::content::{Content, first_offset_in, uncovered};
+use super::content::{FileContent, first_offset_in, uncovered};
 use super::superseded::superseded;
 use super::{DELETED, SEGMENT_COPIES, base_of};
 use crate::log::flush::checkpoint::Checkpoint;
-use crate::segment::{CLEANED, Damage, End, SWAP, SegmentFile, end_offset, segment_path};
+use crate::segment::{CLEANED, Damage, SWAP, SegmentEnd, SegmentFile, end_offset, segment_path};
 use crate::sys::{Disk, OpenMode};
 use crate::types::Offset;
 
@@ -19,7 +19,7 @@ pub(crate) struct LeftoverPlan {
     /// The offset range of each `.log.swap` that replaces the segments starting in that range.
     pub(crate) replacements: Vec<Range<Offset>>,
     /// The name of a committed `.log.swap` that is corrupt, with the position and kind of the damage.
-    pub(crate) corrupt: Option<(String, End, Damage)>,
+    pub(crate) corrupt: Option<(String, SegmentEnd, Damage)>,
     /// Base offsets of the segments that an earlier segment has replaced.
     pub(crate) superseded: Vec<Offset>,
     /// The leftovers that contain an offset which no segment has, each with the first such offset.
@@ -30,7 +30,7 @@ pub(crate) struct LeftoverPlan {
 
 impl LeftoverPlan {
     /// Examines the files `names` in `dir`. Reads the leftovers and the segments that they overlap.
-    pub(crate) fn of(
+    pub(crate) fn examine(
         disk: &dyn Disk,
         dir: &Path,
         names: &[String],
@@ -43,7 +43,7 @@ impl LeftoverPlan {
         let cleaned = names.iter().filter_map(|name| base_of(name.strip_suffix(CLEANED)?));
         let plan =
             LeftoverPlan { superseded, uncommitted_from: cleaned.min().unwrap_or(Offset::MAX), ..Self::default() };
-        let mut planner = Planner { disk, dir, checkpoint, bases, segments: BTreeMap::new(), plan };
+        let mut planner = LeftoverPlanner { disk, dir, checkpoint, bases, segments: BTreeMap::new(), plan };
         planner.choose_replacements(names)?;
         planner.find_only_copies(names)?;
         Ok(planner.plan)
@@ -60,18 +60,18 @@ impl LeftoverPlan {
     }
 }
 
-struct Planner<'a> {
+struct LeftoverPlanner<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
     checkpoint: Option<Checkpoint>,
     /// Base offsets of the segments, sorted.
     bases: Vec<Offset>,
     /// The segments that have been read, by base offset.
-    segments: BTreeMap<Offset, Content>,
+    segments: BTreeMap<Offset, FileContent>,
     plan: LeftoverPlan,
 }
 
-impl Planner<'_> {
+impl LeftoverPlanner<'_> {
     fn log_start(&self) -> Offset {
         self.checkpoint.map_or(0, |checkpoint| checkpoint.log_start)
     }
@@ -83,9 +83,9 @@ impl Planner<'_> {
     fn choose_replacements(&mut self, names: &[String]) -> io::Result<()> {
         let swaps = names.iter().filter_map(|name| Some((SegmentFile::Log.base_of(name.strip_suffix(SWAP)?)?, name)));
         // Adjacent outputs are installed or rejected together if an old segment spans the boundary between them.
-        let mut groups: Vec<Vec<Content>> = Vec::new();
+        let mut groups: Vec<Vec<FileContent>> = Vec::new();
         for (base, name) in swaps.collect::<BTreeMap<_, _>>() {
-            let swap = Content::read(self.disk, &self.dir.join(name), base, self.log_start())?;
+            let swap = FileContent::read(self.disk, &self.dir.join(name), base, self.log_start())?;
             if let Some(damage) = swap.damage {
                 if base < self.plan.uncommitted_from {
                     self.plan.corrupt.get_or_insert((name.clone(), swap.end, damage));
@@ -103,13 +103,13 @@ impl Planner<'_> {
         }
         for group in groups {
             if self.should_install(&group)? {
-                self.plan.replacements.extend(group.iter().map(Content::range));
+                self.plan.replacements.extend(group.iter().map(FileContent::range));
             }
         }
         Ok(())
     }
 
-    fn should_install(&mut self, group: &[Content]) -> io::Result<bool> {
+    fn should_install(&mut self, group: &[FileContent]) -> io::Result<bool> {
         let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(false) };
         let range = first.base..last.end.offset;
         // A segment that reaches beyond the group is newer than it. Only Kafka's cleaner drops the end of a later segment.
@@ -122,11 +122,11 @@ impl Planner<'_> {
         }
         let old = self.segments_in(&range)?;
         let live = range.start.max(self.log_start())..range.end;
-        if !uncovered(live.clone(), old.iter().map(Content::range).collect()).is_empty() {
+        if !uncovered(live.clone(), old.iter().map(FileContent::range).collect()).is_empty() {
             return Ok(true); // old segments are deleted only after the commit, so it was committed
         }
         // Compaction adds no record, so an output with more records than the segments is older than they are.
-        let records = |files: &[Content]| files.iter().map(|file| file.records).sum::<u64>();
+        let records = |files: &[FileContent]| files.iter().map(|file| file.records).sum::<u64>();
         Ok(!live.is_empty() && range.start < self.plan.uncommitted_from && records(group) <= records(&old))
     }
 
@@ -150,10 +150,12 @@ impl Planner<'_> {
             } else {
                 continue;
             };
-            let content = Content::read(self.disk, &path, base, 0)?;
+            let content = FileContent::read(self.disk, &path, base, 0)?;
             let is_whole = matches!(content.damage, None | Some(Damage::Zeros));
             let end = if is_whole { content.end.offset } else { content.end.offset.max(durable_end) };
-            if let Some(offset) = self.first_unheld(&path, &content, base.max(needed.start)..end.min(needed.end))? {
+            if let Some(offset) =
+                self.first_uncovered_offset(&path, &content, base.max(needed.start)..end.min(needed.end))?
+            {
                 self.plan.only_copies.push((name.clone(), offset));
             }
         }
@@ -161,21 +163,26 @@ impl Planner<'_> {
     }
 
     /// Returns the first offset in `range` that the leftover at `path` contains and the recovered log would lack.
-    fn first_unheld(&mut self, path: &Path, leftover: &Content, range: Range<Offset>) -> io::Result<Option<Offset>> {
+    fn first_uncovered_offset(
+        &mut self,
+        path: &Path,
+        leftover: &FileContent,
+        range: Range<Offset>,
+    ) -> io::Result<Option<Offset>> {
         // A torn file may have batches anywhere up to the end of the range. Further segments are read only if it does.
-        let mut wanted = range.start..range.end.min(leftover.end.offset);
+        let mut read_range = range.start..range.end.min(leftover.end.offset);
         let mut held = self.plan.replacements.clone();
         loop {
-            let segments = if wanted.is_empty() { Vec::new() } else { self.segments_in(&wanted)? };
-            held.extend(segments.iter().filter(|segment| !self.plan.replaces(segment.base)).map(Content::range));
+            let segments = if read_range.is_empty() { Vec::new() } else { self.segments_in(&read_range)? };
+            held.extend(segments.iter().filter(|segment| !self.plan.replaces(segment.base)).map(FileContent::range));
             let gaps = uncovered(range.clone(), held.clone());
             if gaps.is_empty() {
                 return Ok(None);
             }
             match first_offset_in(self.disk, path, leftover.base, &gaps, self.durable_end())? {
                 // Doubling bounds the number of passes over the leftover.
-                Some(offset) if wanted.end <= offset => {
-                    wanted = offset..offset.saturating_add(offset - leftover.base + 1).min(range.end);
+                Some(offset) if read_range.end <= offset => {
+                    read_range = offset..offset.saturating_add(offset - leftover.base + 1).min(range.end);
                 }
                 found => return Ok(found),
             }
@@ -183,14 +190,14 @@ impl Planner<'_> {
     }
 
     /// Reads the segments that hold offsets in `range`.
-    fn segments_in(&mut self, range: &Range<Offset>) -> io::Result<Vec<Content>> {
+    fn segments_in(&mut self, range: &Range<Offset>) -> io::Result<Vec<FileContent>> {
         let from = self.bases.partition_point(|base| *base <= range.start).saturating_sub(1);
         let bases: Vec<_> = self.bases.iter().skip(from).copied().take_while(|base| *base < range.end).collect();
         let mut found = Vec::new();
         for base in bases {
             let path = segment_path(self.dir, base, SegmentFile::Log);
             let known = self.segments.get(&base).copied();
-            let segment = known.map_or_else(|| Content::read(self.disk, &path, base, self.log_start()), Ok)?;
+            let segment = known.map_or_else(|| FileContent::read(self.disk, &path, base, self.log_start()), Ok)?;
             self.segments.insert(base, segment);
             if range.start < segment.end.offset {
                 found.push(segment);
@@ -202,9 +209,9 @@ impl Planner<'_> {
     /// Returns the base offset of the segment that starts before `offset` and continues past it. A segment whose end is
     /// unknown is assumed to reach the next one.
     fn segment_across(&self, offset: Offset) -> io::Result<Option<Offset>> {
-        let at = self.bases.partition_point(|base| *base < offset);
-        let Some(base) = at.checked_sub(1).and_then(|at| self.bases.get(at)) else { return Ok(None) };
-        let end = end_offset(self.disk, self.dir, *base)?.or(self.bases.get(at).copied());
+        let index = self.bases.partition_point(|base| *base < offset);
+        let Some(base) = index.checked_sub(1).and_then(|index| self.bases.get(index)) else { return Ok(None) };
+        let end = end_offset(self.disk, self.dir, *base)?.or(self.bases.get(index).copied());
         Ok(end.is_none_or(|end| offset < end).then_some(*base))
     }
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use super::content::with_gaps;
+use super::content::offsets_allowing_gaps;
 use crate::record::BatchHeader;
 use crate::segment::{SegmentFile, end_offset, scan_until, segment_path};
 use crate::sys::{Disk, OpenMode, is_out_of_handles};
@@ -56,7 +56,7 @@ fn count_inside(disk: &dyn Disk, dir: &Path, base: Offset, later: &[Offset]) -> 
 fn batch_ending_at(disk: &dyn Disk, dir: &Path, base: Offset, end: Offset) -> io::Result<Option<BatchHeader>> {
     let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
     let (len, mut found) = (FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX), None);
-    scan_until(&*file, 0..len, with_gaps(base, base), |_, batch| {
+    scan_until(&*file, 0..len, offsets_allowing_gaps(base, base), |_, batch| {
         if batch.next_offset() != end {
             return ControlFlow::Continue(());
         }

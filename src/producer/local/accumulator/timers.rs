@@ -2,113 +2,115 @@
 
 use std::time::Instant;
 
-use super::writing::{Retrying, Turn, settle};
-use super::{Filling, PartitionQueue};
+use super::writing::{RetryingBatch, WriteAttempt, complete_batch};
+use super::{PartitionQueue, PendingBatch};
 use crate::error::{Error, ErrorKind};
-use crate::producer::local::batch::Outcome;
-use crate::producer::local::producer_core::Shared;
+use crate::producer::local::batch::BatchResult;
+use crate::producer::local::producer_core::ProducerCore;
 use crate::sync::{Arc, Ordering};
 use crate::topic::OpenBatches;
 
 impl PartitionQueue {
     /// Writes the batches whose linger time or retry backoff has expired at `now`.
-    pub(in crate::producer) fn run_due(self: &Arc<Self>, shared: &Shared, now: Instant) {
+    pub(in crate::producer) fn run_due(self: &Arc<Self>, core: &ProducerCore, now: Instant) {
         {
-            let mut open = self.open.lock();
-            open.listed = open.listed.filter(|listed| now < *listed);
-            let is_due = |filling: &Filling| filling.due <= now || shared.is_ending() || shared.memory.is_short();
-            if open.filling.as_ref().is_some_and(is_due) {
-                self.close(&mut open);
+            let mut state = self.state.lock();
+            state.scheduled_at = state.scheduled_at.filter(|listed| now < *listed);
+            let is_due = |pending: &PendingBatch| {
+                pending.linger_deadline <= now || core.is_broker_closing() || core.memory.has_waiters()
+            };
+            if state.open_batch.as_ref().is_some_and(is_due) {
+                self.close_open_batch(&mut state);
             }
         }
-        if shared.is_ending() {
+        if core.is_broker_closing() {
             // The broker is closing and the timer will not run again, so wait for the current writer instead of
             // rescheduling.
-            while let Turn::Settled(batch, granted) = self.write_next(shared, Some(self.writer.lock()), false) {
+            while let WriteAttempt::Completed(batch, granted) = self.write_next(core, Some(self.writer.lock()), false) {
                 granted.wake();
-                self.tell_of(&batch);
+                self.notify_completed(&batch);
             }
         }
-        self.write_line(shared);
-        let mut open = self.open.lock();
-        if let Some(at) = open.filling.as_ref().map(|filling| filling.due) {
-            self.list(&mut open, shared, at);
+        self.write_closed_batches(core);
+        let mut state = self.state.lock();
+        if let Some(at) = state.open_batch.as_ref().map(|pending| pending.linger_deadline) {
+            self.schedule_timer(&mut state, core, at);
         }
     }
 
     /// Fails the batches that have exceeded `delivery.timeout.ms` at `now`. Returns whether the queue had any
     /// incomplete batches.
-    pub(in crate::producer) fn expire(self: &Arc<Self>, shared: &Shared, now: Instant) -> bool {
-        let timeout = shared.config.get_delivery_timeout();
-        let (mut over, mut is_left) = (Vec::new(), false);
+    pub(in crate::producer) fn expire(self: &Arc<Self>, core: &ProducerCore, now: Instant) -> bool {
+        let timeout = core.config.get_delivery_timeout();
+        let (mut expired, mut has_incomplete) = (Vec::new(), false);
         // If a batch is being retried, its last error becomes the source of its timeout error.
-        let refused = self.writer.try_lock().and_then(|writer| {
-            let Retrying { filling, error, .. } = writer.retrying.as_ref()?;
-            Some((Arc::clone(&filling.batch), error.clone()))
+        let retrying = self.writer.try_lock().and_then(|writer| {
+            let RetryingBatch { pending, error, .. } = writer.retrying.as_ref()?;
+            Some((Arc::clone(&pending.batch), error.clone()))
         });
-        self.list_if_left(shared); // senders may have queued batches while the lock was held here
+        self.schedule_remaining(core); // senders may have queued batches while the lock was held here
         {
-            let mut open = self.open.lock();
-            if open.filling.as_ref().is_some_and(|filling| filling.batch.opened + timeout <= now) {
-                self.close(&mut open); // only a stuck writer leaves a batch open this long
+            let mut state = self.state.lock();
+            if state.open_batch.as_ref().is_some_and(|pending| pending.batch.opened + timeout <= now) {
+                self.close_open_batch(&mut state); // only a stuck writer leaves a batch open this long
             }
-            let complete = open.in_flight.iter().chain(open.line.iter().map(|filling| &filling.batch));
-            for batch in complete.filter(|batch| !batch.is_settled()) {
-                is_left = true;
+            let closed = state.in_flight.iter().chain(state.closed.iter().map(|pending| &pending.batch));
+            for batch in closed.filter(|batch| !batch.is_completed()) {
+                has_incomplete = true;
                 if batch.opened + timeout <= now {
-                    over.push(Arc::clone(batch));
+                    expired.push(Arc::clone(batch));
                 }
             }
-            is_left |= open.filling.is_some();
+            has_incomplete |= state.open_batch.is_some();
         }
-        for batch in over {
-            let error = match &refused {
-                Some((refused, cause)) if Arc::ptr_eq(refused, &batch) => shared.never_written(cause),
-                _ => Error::new(ErrorKind::Timeout { what: DELIVERY.to_owned() }),
+        for batch in expired {
+            let error = match &retrying {
+                Some((retrying, cause)) if Arc::ptr_eq(retrying, &batch) => core.delivery_timeout_error(cause),
+                _ => Error::new(ErrorKind::Timeout { what: DELIVERY_TIMEOUT_MESSAGE.to_owned() }),
             };
             let error = error.in_partition(&self.name);
-            shared.note_failure(&error);
-            if batch.settle(Outcome::Whole(Err(error))) {
-                self.tell_of(&batch);
+            core.on_record_failed(&error);
+            if batch.complete(BatchResult::Whole(Err(error))) {
+                self.notify_completed(&batch);
             }
         }
-        is_left
+        has_incomplete
     }
 
     /// Stops accepting records, and fails all unwritten batches with `error`. A batch that another thread is writing is
     /// left to that thread, which either writes it or fails it without retrying.
-    pub(in crate::producer) fn retire(self: &Arc<Self>, shared: &Shared, error: &Error) {
+    pub(in crate::producer) fn retire(self: &Arc<Self>, core: &ProducerCore, error: &Error) {
         let mut failed = Vec::new();
-        let mut settled = Vec::new();
+        let mut completed = Vec::new();
         {
             let mut writer = self.writer.try_lock();
-            let retrying = writer.as_mut().and_then(|writer| writer.retrying.take()).map(|retrying| retrying.filling);
-            let mut open = self.open.lock();
-            self.close(&mut open);
-            open.partition = None;
+            let retrying = writer.as_mut().and_then(|writer| writer.retrying.take()).map(|retrying| retrying.pending);
+            let mut state = self.state.lock();
+            self.close_open_batch(&mut state);
+            state.partition = None;
             if retrying.is_some() {
-                open.in_flight = None;
+                state.in_flight = None;
             }
             failed.extend(retrying);
-            failed.extend(std::mem::take(&mut open.line));
+            failed.extend(std::mem::take(&mut state.closed));
         }
-        for Filling { share, batch, mut pieces, .. } in failed {
-            let outcome = pieces.failed(error.clone().in_partition(&self.name));
-            settle(shared, &batch, Some(outcome), share.builder.count());
+        for PendingBatch { reservation: share, batch, split_progress: mut pieces, .. } in failed {
+            let outcome = pieces.fail_remaining(error.clone().in_partition(&self.name));
+            complete_batch(core, &batch, Some(outcome), share.builder.count());
             self.queued_bytes.fetch_sub(share.builder.len() as u64, Ordering::Relaxed);
-            shared.memory.give_back(share);
-            settled.push(batch);
+            core.memory.release(share);
+            completed.push(batch);
         }
-        shared.stats.take_over(&self.alone);
+        core.stats.merge_direct_counts(&self.direct_stats);
         // Deliver deferred notifications now, because the timer will not visit this queue again.
-        self.tell();
-        for batch in &settled {
-            self.tell_of(batch);
+        self.notify_written();
+        for batch in &completed {
+            self.notify_completed(batch);
         }
         self.callbacks.run(self);
     }
 }
 
 /// The timeout message for an expired batch that has no known write error.
-const DELIVERY: &str =
+const DELIVERY_TIMEOUT_MESSAGE: &str =
     "the batch was not written within delivery.timeout.ms; if its write has begun it may be in the log";

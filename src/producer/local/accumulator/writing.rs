@@ -2,54 +2,54 @@
 
 use std::time::Instant;
 
-use super::direct_append::Pause;
-use super::{BatchLimits, Filling, PartitionQueue};
+use super::direct_append::DirectAppendBackoff;
+use super::{BatchLimits, PartitionQueue, PendingBatch};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::Appended;
-use crate::producer::local::batch::{Outcome, SentBatch};
-use crate::producer::local::memory::{Granted, Share};
-use crate::producer::local::producer_core::Shared;
+use crate::log::AppendInfo;
+use crate::producer::local::batch::{BatchResult, SentBatch};
+use crate::producer::local::memory::{GrantedRequests, Reservation};
+use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::split::split;
 use crate::record::{BatchBuilder, Malformed};
 use crate::sync::{Arc, MutexGuard, Ordering};
 use crate::types::Compression;
 
 #[derive(Debug, Default)]
-pub(super) struct Writer {
+pub(super) struct WriterState {
     /// The idempotent producer's state for this partition, set by the first write.
-    pub(super) identity: Option<Identity>,
+    pub(super) sequence_state: Option<SequenceState>,
     /// Used instead of `sequence_state` by a transactional producer, which never appends directly.
-    in_transactions: Option<Identity>,
-    pub(super) retrying: Option<Retrying>,
-    pub(super) alone_pause: Pause,
+    txn_sequence_state: Option<SequenceState>,
+    pub(super) retrying: Option<RetryingBatch>,
+    pub(super) direct_backoff: DirectAppendBackoff,
 }
 
 /// The id and epoch of an idempotent producer, and the sequence number of its next record in one partition.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Identity {
+pub(super) struct SequenceState {
     producer_id: i64,
     epoch: i16,
     sequence: i32,
 }
 
-impl Identity {
+impl SequenceState {
     /// Writes the producer id, epoch and base sequence into the batch header.
     #[inline]
-    pub(super) fn sign(&self, builder: &mut BatchBuilder) {
+    pub(super) fn stamp(&self, builder: &mut BatchBuilder) {
         builder.set_producer(self.producer_id, self.epoch, self.sequence);
     }
 
     /// Advances the sequence number after `count` records were appended.
     #[inline]
-    pub(super) fn go_on(&mut self, count: i32) {
+    pub(super) fn advance(&mut self, count: i32) {
         self.sequence = next_sequence(self.sequence, count);
     }
 }
 
 /// A batch that failed with a transient error and waits for its retry.
 #[derive(Debug)]
-pub(super) struct Retrying {
-    pub(super) filling: Filling,
+pub(super) struct RetryingBatch {
+    pub(super) pending: PendingBatch,
     at: Instant,
     attempts: u32,
     /// The error of the last attempt.
@@ -57,175 +57,184 @@ pub(super) struct Retrying {
 }
 
 /// The result of one attempt to write the next batch.
-pub(super) enum Turn {
+pub(super) enum WriteAttempt {
     /// Another thread holds the writer lock. It checks the queue again after unlocking.
-    Taken,
+    WriterBusy,
     /// There was nothing to write.
-    Nothing,
+    Empty,
     /// A batch completed, and its memory was granted to these waiters. The caller must notify both.
-    Settled(Arc<SentBatch>, Granted),
+    Completed(Arc<SentBatch>, GrantedRequests),
     /// The oldest batch is in retry backoff until this time.
-    Blocked(Instant),
+    RetryAt(Instant),
 }
 
 impl PartitionQueue {
     /// Writes the oldest closed batch, if there is one. `writer` is `None` if the caller could not get the lock.
     pub(super) fn write_next(
         &self,
-        shared: &Shared,
-        writer: Option<MutexGuard<'_, Writer>>,
+        core: &ProducerCore,
+        writer: Option<MutexGuard<'_, WriterState>>,
         synced_by_caller: bool,
-    ) -> Turn {
-        let Some(mut writer) = writer else { return Turn::Taken };
-        let (filling, attempts) = match writer.retrying.take() {
-            Some(retrying) if shared.engine.clock.instant() < retrying.at && !self.is_ending(shared) => {
+    ) -> WriteAttempt {
+        let Some(mut writer) = writer else { return WriteAttempt::WriterBusy };
+        let (pending, attempts) = match writer.retrying.take() {
+            Some(retrying) if core.engine.clock.instant() < retrying.at && !self.is_shutting_down(core) => {
                 let at = retrying.at;
                 writer.retrying = Some(retrying);
-                return Turn::Blocked(at);
+                return WriteAttempt::RetryAt(at);
             }
-            Some(Retrying { filling, attempts, .. }) => (filling, attempts),
-            None => match self.take_next(shared) {
-                Some(filling) => (filling, 0),
-                None => return Turn::Nothing,
+            Some(RetryingBatch { pending, attempts, .. }) => (pending, attempts),
+            None => match self.take_next(core) {
+                Some(pending) => (pending, 0),
+                None => return WriteAttempt::Empty,
             },
         };
-        let mut filling = filling;
-        if filling.batch.is_settled() {
-            return self.finish(shared, writer, filling, None); // it has already expired
+        let mut pending = pending;
+        if pending.batch.is_completed() {
+            return self.finish(core, writer, pending, None); // it has already expired
         }
-        let attempted = self.append(shared, &mut writer, &mut filling, synced_by_caller);
+        let attempted = self.append(core, &mut writer, &mut pending, synced_by_caller);
         let outcome = match attempted {
             Ok(outcome) => outcome,
-            Err(error) if self.is_ending(shared) => filling.pieces.failed(error),
+            Err(error) if self.is_shutting_down(core) => pending.split_progress.fail_remaining(error),
             Err(error) => {
-                let now = shared.engine.clock.instant();
-                match shared.try_again_at(&error, attempts, filling.batch.opened, now) {
+                let now = core.engine.clock.instant();
+                match core.next_retry_at(&error, attempts, pending.batch.opened, now) {
                     Some(Ok(at)) => {
-                        shared.stats.note_retry(filling.share.builder.count());
-                        writer.retrying = Some(Retrying { filling, at, attempts: attempts + 1, error });
-                        return Turn::Blocked(at);
+                        core.stats.record_retry(pending.reservation.builder.count());
+                        writer.retrying = Some(RetryingBatch { pending, at, attempts: attempts + 1, error });
+                        return WriteAttempt::RetryAt(at);
                     }
-                    Some(Err(timeout)) => filling.pieces.failed(timeout),
-                    None => filling.pieces.failed(error),
+                    Some(Err(timeout)) => pending.split_progress.fail_remaining(timeout),
+                    None => pending.split_progress.fail_remaining(error),
                 }
             }
         };
-        self.finish(shared, writer, filling, Some(outcome))
+        self.finish(core, writer, pending, Some(outcome))
     }
 
     /// Returns whether the broker is closing or the queue is retired, in which case a failed write is not retried.
-    pub(super) fn is_ending(&self, shared: &Shared) -> bool {
-        shared.is_ending() || self.open.lock().partition.is_none()
+    pub(super) fn is_shutting_down(&self, core: &ProducerCore) -> bool {
+        core.is_broker_closing() || self.state.lock().partition.is_none()
     }
 
     /// Completes a batch, removes it from the queue and releases its memory.
     fn finish(
         &self,
-        shared: &Shared,
-        writer: MutexGuard<'_, Writer>,
-        filling: Filling,
-        outcome: Option<Outcome>,
-    ) -> Turn {
-        let Filling { share, batch, .. } = filling;
-        settle(shared, &batch, outcome, share.builder.count());
+        core: &ProducerCore,
+        writer: MutexGuard<'_, WriterState>,
+        pending: PendingBatch,
+        outcome: Option<BatchResult>,
+    ) -> WriteAttempt {
+        let PendingBatch { reservation: share, batch, .. } = pending;
+        complete_batch(core, &batch, outcome, share.builder.count());
         self.queued_bytes.fetch_sub(share.builder.len() as u64, Ordering::Relaxed);
         if let Some(end) = batch.end() {
-            self.written.fetch_max(end, Ordering::AcqRel);
+            self.appended_end.fetch_max(end, Ordering::AcqRel);
         }
-        self.open.lock().in_flight = None; // before unlocking, because the next writer sets it
+        self.state.lock().in_flight = None; // before unlocking, because the next writer sets it
         MutexGuard::unlock_fair(writer); // the sync leader may be waiting, and many threads wait for it
-        Turn::Settled(batch, shared.memory.give_back_quietly(share))
+        WriteAttempt::Completed(batch, core.memory.release_without_waking(share))
     }
 
-    fn take_next(&self, shared: &Shared) -> Option<Filling> {
-        let mut open = self.open.lock();
-        if open.line.is_empty() && open.has_next(shared) {
-            self.close(&mut open);
+    fn take_next(&self, core: &ProducerCore) -> Option<PendingBatch> {
+        let mut state = self.state.lock();
+        if state.closed.is_empty() && state.has_ready_batch(core) {
+            self.close_open_batch(&mut state);
         }
-        let filling = open.line.pop_front()?;
-        open.in_flight = Some(Arc::clone(&filling.batch));
-        Some(filling)
+        let pending = state.closed.pop_front()?;
+        state.in_flight = Some(Arc::clone(&pending.batch));
+        Some(pending)
     }
 
     /// Appends a batch to the log, splitting it if it is too large. After an error, either only the parts recorded in
     /// its split progress are in the log, or the result is unknown and the log accepts no further appends.
     fn append(
         &self,
-        shared: &Shared,
-        writer: &mut Writer,
-        filling: &mut Filling,
+        core: &ProducerCore,
+        writer: &mut WriterState,
+        pending: &mut PendingBatch,
         synced_by_caller: bool,
-    ) -> Result<Outcome> {
-        let limits = self.open.lock().limits;
-        let Filling { share: Share { builder, .. }, batch, wanted, pieces, .. } = filling;
-        let began = shared.engine.clock.instant();
+    ) -> Result<BatchResult> {
+        let limits = self.state.lock().limits;
+        let PendingBatch {
+            reservation: Reservation { builder, .. },
+            batch,
+            durability: wanted,
+            split_progress: pieces,
+            ..
+        } = pending;
+        let started = core.engine.clock.instant();
         let mut append = |builder: &mut BatchBuilder| {
-            let appended = self.append_builder(shared, writer, builder, &limits, |bytes| {
+            let appended = self.append_builder(core, writer, builder, &limits, |bytes| {
                 batch.partition.append(bytes, *wanted, synced_by_caller)
             })?;
             Ok(appended)
         };
-        let whole = if pieces.has_some() { None } else { Some(append(builder)) };
+        let whole = if pieces.has_started() { None } else { Some(append(builder)) };
         let outcome = match whole {
             Some(Err(error)) if is_too_large(&error) && builder.count() > 1 => {
-                shared.stats.note_split();
+                core.stats.record_split();
                 self.ratio.reset_after_split(limits.compression, 1.0);
                 None
             }
-            Some(appended) => Some(Outcome::Whole(Ok(appended?))),
+            Some(appended) => Some(BatchResult::Whole(Ok(appended?))),
             None => None,
         };
         let outcome = match outcome {
             Some(outcome) => outcome,
             None => {
                 split(builder, pieces, &mut append)?;
-                pieces.outcome()
+                pieces.take_result()
             }
         };
-        let ended = shared.engine.clock.instant();
-        shared.stats.note_written(batch.opened, began, ended);
+        let ended = core.engine.clock.instant();
+        core.stats.record_append(batch.opened, started, ended);
         Ok(outcome)
     }
 
     /// Stamps the batch with the producer id, epoch and sequence number, then compresses it and passes it to `append`.
     fn append_builder(
         &self,
-        shared: &Shared,
-        writer: &mut Writer,
+        core: &ProducerCore,
+        writer: &mut WriterState,
         builder: &mut BatchBuilder,
         limits: &BatchLimits,
-        append: impl FnOnce(&mut [u8]) -> Result<Appended>,
-    ) -> Result<Appended> {
-        if let Some(transactional) = &shared.transactional {
+        append: impl FnOnce(&mut [u8]) -> Result<AppendInfo>,
+    ) -> Result<AppendInfo> {
+        if let Some(transactional) = &core.transactional {
             let producer = transactional.producer();
-            let known = writer.in_transactions.filter(|it| (it.producer_id, it.epoch) == (producer.id, producer.epoch));
-            let first = Identity { producer_id: producer.id, epoch: producer.epoch, sequence: 0 };
-            let identity = writer.in_transactions.insert(known.unwrap_or(first));
-            identity.sign(builder);
+            let known =
+                writer.txn_sequence_state.filter(|it| (it.producer_id, it.epoch) == (producer.id, producer.epoch));
+            let first = SequenceState { producer_id: producer.id, epoch: producer.epoch, sequence: 0 };
+            let identity = writer.txn_sequence_state.insert(known.unwrap_or(first));
+            identity.stamp(builder);
             builder.set_transactional(true);
-            let append = |bytes: &mut [u8]| transactional.append(shared, producer, &self.name, || append(bytes));
-            return self.pack(shared, builder, limits, append).inspect(|_| identity.go_on(builder.count()));
+            let append = |bytes: &mut [u8]| transactional.append(core, producer, &self.name, || append(bytes));
+            return self
+                .compress_and_append(core, builder, limits, append)
+                .inspect(|_| identity.advance(builder.count()));
         }
-        let identity = match writer.identity {
-            None if shared.config.get_enable_idempotence() => {
-                let identity = Identity { producer_id: shared.producer_id()?, epoch: 0, sequence: 0 };
-                Some(*writer.identity.insert(identity))
+        let identity = match writer.sequence_state {
+            None if core.config.get_enable_idempotence() => {
+                let identity = SequenceState { producer_id: core.producer_id()?, epoch: 0, sequence: 0 };
+                Some(*writer.sequence_state.insert(identity))
             }
             identity => identity,
         };
         if let Some(identity) = identity {
-            identity.sign(builder);
+            identity.stamp(builder);
         }
         let count = builder.count();
-        let appended = self.pack(shared, builder, limits, append);
-        if let Some(identity) = &mut writer.identity {
+        let appended = self.compress_and_append(core, builder, limits, append);
+        if let Some(identity) = &mut writer.sequence_state {
             match &appended {
-                Ok(_) => identity.go_on(count),
+                Ok(_) => identity.advance(count),
                 // The log's sequence number differs from this producer's, so start a new epoch at sequence 0.
                 Err(error) if matches!(error.kind(), ErrorKind::OutOfOrderSequence { .. }) => {
-                    writer.identity = match identity.epoch.checked_add(1) {
-                        Some(epoch) => Some(Identity { epoch, sequence: 0, ..*identity }),
-                        None => Some(Identity { producer_id: shared.new_producer_id()?, epoch: 0, sequence: 0 }),
+                    writer.sequence_state = match identity.epoch.checked_add(1) {
+                        Some(epoch) => Some(SequenceState { epoch, sequence: 0, ..*identity }),
+                        None => Some(SequenceState { producer_id: core.new_producer_id()?, epoch: 0, sequence: 0 }),
                     };
                 }
                 Err(_) => {}
@@ -235,31 +244,31 @@ impl PartitionQueue {
     }
 
     /// Finishes the batch, compressing it if configured, and passes its bytes to `append`.
-    fn pack(
+    fn compress_and_append(
         &self,
-        shared: &Shared,
+        core: &ProducerCore,
         builder: &mut BatchBuilder,
         limits: &BatchLimits,
-        append: impl FnOnce(&mut [u8]) -> Result<Appended>,
-    ) -> Result<Appended> {
-        let is_packed = limits.compression != Compression::None;
-        let mut packed = if is_packed { shared.memory.packed() } else { Vec::new() };
-        builder.swap_packed(&mut packed);
-        let plain_len = builder.len();
+        append: impl FnOnce(&mut [u8]) -> Result<AppendInfo>,
+    ) -> Result<AppendInfo> {
+        let is_compressed = limits.compression != Compression::None;
+        let mut compressed = if is_compressed { core.memory.take_compression_buffer() } else { Vec::new() };
+        builder.swap_compression_buffer(&mut compressed);
+        let uncompressed_len = builder.len();
         let appended = match builder.finish(limits.compression, limits.level) {
             Ok(bytes) => {
                 let len = bytes.len();
-                self.ratio.note(limits.compression, len as f32 / plain_len as f32);
-                append(bytes).inspect(|_| shared.stats.note_size(plain_len, len))
+                self.ratio.record(limits.compression, len as f32 / uncompressed_len as f32);
+                append(bytes).inspect(|_| core.stats.record_size(uncompressed_len, len))
             }
             Err(Malformed::UnsupportedCompression(codec)) => {
                 Err(Error::new(ErrorKind::UnsupportedCompression { codec }))
             }
             Err(malformed) => Err(Error::illegal_argument(format!("cannot encode the batch: {malformed}"))),
         };
-        builder.swap_packed(&mut packed);
-        if is_packed {
-            shared.memory.give_back_packed(packed);
+        builder.swap_compression_buffer(&mut compressed);
+        if is_compressed {
+            core.memory.return_compression_buffer(compressed);
         }
         appended
     }
@@ -271,14 +280,14 @@ fn next_sequence(sequence: i32, count: i32) -> i32 {
 }
 
 /// Sets the result of a batch of `count` records, unless it already has one, and updates the statistics.
-pub(super) fn settle(shared: &Shared, batch: &SentBatch, outcome: Option<Outcome>, count: i32) {
+pub(super) fn complete_batch(core: &ProducerCore, batch: &SentBatch, outcome: Option<BatchResult>, count: i32) {
     if let Some(outcome) = outcome {
         if let Some(error) = outcome.error() {
-            shared.note_failure(error);
+            core.on_record_failed(error);
         }
-        batch.settle(outcome);
+        batch.complete(outcome);
     }
-    shared.stats.note_settled(|| shared.name(), batch, count);
+    core.stats.record_completion(|| core.name(), batch, count);
 }
 
 fn is_too_large(error: &Error) -> bool {

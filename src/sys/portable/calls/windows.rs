@@ -173,7 +173,7 @@ mod tests {
         let (disk, path) = (RealDisk::default(), dir.path().join("x"));
         let scanner = open_like_virus_scanner(&path);
         let mut file = FollowedFile::open(&disk, &path, 100, ReadMode::Pread).unwrap();
-        assert!(is_sync_refused(&file.sync(&disk).unwrap_err()));
+        assert!(is_sync_denied(&file.sync(&disk).unwrap_err()));
         drop(scanner);
         file.sync(&disk).unwrap();
     }

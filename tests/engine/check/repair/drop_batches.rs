@@ -13,14 +13,14 @@ use thalweg::{
 };
 
 use super::{COUNT, files, flip, logs, run, store, value};
-use crate::support::{Store, consumer, fast, open_read_only, overwrite, poll_values, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, open_read_only, overwrite, poll_values, send_each, tp};
 
-fn dropping() -> RepairOptions {
+fn drop_damaged() -> RepairOptions {
     RepairOptions::new().drop_damaged(true)
 }
 
 /// Returns the file and byte range of each batch of `t-0`, in order.
-fn batches(store: &Store) -> Vec<(PathBuf, Range<usize>)> {
+fn batches(store: &TestDir) -> Vec<(PathBuf, Range<usize>)> {
     let mut found = Vec::new();
     for log in logs(store) {
         let (bytes, mut at) = (fs::read(&log).unwrap(), 0);
@@ -50,9 +50,9 @@ fn lost(report: &RepairReport) -> Vec<Offset> {
 }
 
 /// Repairs, and checks that exactly the `damaged` ones of `values` are gone and that no offset is reused.
-fn check_repair(store: &Store, values: &[Vec<u8>], damaged: &[Offset]) {
+fn check_repair(store: &TestDir, values: &[Vec<u8>], damaged: &[Offset]) {
     assert!(verify(store.dir.path()).unwrap().to_string().contains("recommended repair: drop"), "{damaged:?}");
-    let report = run(store, &dropping());
+    let report = run(store, &drop_damaged());
     assert_eq!((lost(&report), report.left.len()), (damaged.to_vec(), 0), "{report}");
     assert_eq!(report.lost.iter().map(|lost| lost.count).sum::<u64>(), damaged.len() as u64);
     let found = verify(store.dir.path()).unwrap();
@@ -66,9 +66,9 @@ fn check_repair(store: &Store, values: &[Vec<u8>], damaged: &[Offset]) {
     assert_eq!(poll_values(&mut consumer, kept.len() + 1).len(), kept.len() + 1);
 }
 
-fn store_of(values: &[Vec<u8>]) -> Store {
-    let store = Store::new();
-    let broker = store.open_with_topic(1, fast());
+fn store_of(values: &[Vec<u8>]) -> TestDir {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, values);
     broker.close().unwrap();
     store
@@ -153,8 +153,8 @@ fn damage_past_the_recovery_point_keeps_later_records_and_offsets() {
 fn missing_segment_is_skipped_only_if_the_loss_is_accepted() {
     let store = store();
     fs::remove_file(&logs(&store)[1]).unwrap();
-    assert_eq!(run(&store, &dropping()).left.len(), 1);
-    assert_eq!(lost(&run(&store, &dropping().accept_loss(true))), (7..14).collect::<Vec<_>>());
+    assert_eq!(run(&store, &drop_damaged()).left.len(), 1);
+    assert_eq!(lost(&run(&store, &drop_damaged().accept_loss(true))), (7..14).collect::<Vec<_>>());
     assert_eq!(read(&store.open().partition(&tp(0)).unwrap(), 0, IsolationLevel::ReadUncommitted).len(), 53);
 }
 
@@ -162,7 +162,7 @@ fn missing_segment_is_skipped_only_if_the_loss_is_accepted() {
 fn lost_marker_never_commits_an_aborted_transaction() {
     // Columns: whether the first transaction commits, the overwritten bytes of its marker, whether the indexes remain,
     // and whether its record is visible after the repair.
-    for (commits, wiped, has_index, shows) in [
+    for (commits, wiped, has_index, is_visible) in [
         (true, 69..70, true, true),
         (true, 17..21, true, true),
         (true, 0..78, true, false),
@@ -170,8 +170,8 @@ fn lost_marker_never_commits_an_aborted_transaction() {
         (false, 0..78, true, false),
         (false, 0..78, false, false),
     ] {
-        let store = Store::new();
-        let broker = store.open_with_topic(1, fast());
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
         let producer = broker.producer(ProducerConfig::new().transactional_id("id")).unwrap();
         producer.init_transactions().unwrap();
         for (value, commits) in [("first", commits), ("second", true)] {
@@ -188,19 +188,19 @@ fn lost_marker_never_commits_an_aborted_transaction() {
                 fs::remove_file(index).unwrap();
             }
         }
-        let report = run(&store, &dropping());
+        let report = run(&store, &drop_damaged());
         let is_in_doubt = wiped.len() == 78 && (commits || !has_index);
         assert_eq!(report.to_string().contains("is unknown, so it is aborted"), is_in_doubt, "{report}");
         let broker = store.open();
         let found = read(&broker.partition(&tp(0)).unwrap(), 0, IsolationLevel::ReadCommitted);
         let offsets: Vec<_> = found.iter().map(|(offset, _)| *offset).collect();
-        assert_eq!(offsets, if shows { vec![0, 2] } else { vec![2] }, "{report}");
+        assert_eq!(offsets, if is_visible { vec![0, 2] } else { vec![2] }, "{report}");
     }
 }
 
 #[test]
 fn queue_drains_after_repair_drops_jobs_and_state() {
-    let store = Store::new();
+    let store = TestDir::new();
     let open = || SimulatedDisk::new().open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
     let broker = open();
     let queue = broker.queue("t").unwrap();
@@ -216,7 +216,7 @@ fn queue_drains_after_repair_drops_jobs_and_state() {
     for log in states.map(|dir| dir.join("00000000000000000000.log")).filter(|log| log.metadata().unwrap().len() > 0) {
         flip(&log, 70);
     }
-    let report = repair(store.dir.path(), &dropping()).unwrap();
+    let report = repair(store.dir.path(), &drop_damaged()).unwrap();
     assert!(report.left.is_empty() && report.lost.len() > 3, "{report}");
     let broker = store.open();
     let queue = broker.queue("t").unwrap();
@@ -258,7 +258,7 @@ fn backup_of_a_damaged_log_fails_and_leaves_nothing() {
         let error = store.open().checkpoint(target.path().join("copy")).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
         assert_eq!(fs::read_dir(target.path()).unwrap().count(), 0);
-        repair(store.dir.path(), &dropping().accept_loss(true)).unwrap();
+        repair(store.dir.path(), &drop_damaged().accept_loss(true)).unwrap();
         store.open().checkpoint(target.path().join("copy")).unwrap();
     }
 }
@@ -269,7 +269,7 @@ fn kafka_dump_tool_reads_across_the_gap() {
     let store = store();
     let batches = batches(&store);
     [0, 10, 59].into_iter().for_each(|offset| flip(&batches[offset].0, batches[offset].1.start + 80));
-    repair(store.dir.path(), &dropping()).unwrap();
+    repair(store.dir.path(), &drop_damaged()).unwrap();
     let names: Vec<_> = logs(&store).iter().map(|log| log.to_str().unwrap().to_owned()).collect();
     let output = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka/run.sh"))
         .args(["kafka.tools.DumpLogSegments", "--deep-iteration", "--files", &names.join(",")])
