@@ -510,8 +510,10 @@ pub(crate) fn assign_offsets(batch: &mut [u8], base_offset: Offset, leader_epoch
     }
 }
 
-/// Copies a finished batch into a mapped file, writing its size field last. Until then the bytes do not parse as a
-/// batch, even if the process is killed during the copy.
+/// Copies a finished batch into a mapped file, writing its size field last. `to` must hold zeros and have the batch's
+/// length; with another length nothing is copied. Until the size is written the bytes do not parse as a batch, even if
+/// the process is killed during the copy. Only the compiler is fenced, so a concurrent reader in another process must
+/// verify the CRC.
 #[inline]
 pub(crate) fn copy_size_last(to: &mut [u8], batch: &[u8]) {
     const SIZE_AT: usize = size_of::<Offset>();

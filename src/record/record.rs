@@ -237,7 +237,7 @@ impl<'a> RecordIter<'a> {
         RecordIter { base_timestamp: batch.base_timestamp(), delta_mask: -1, ..Self::new(batch, area) }
     }
 
-    /// Resumes iteration at byte `position` of `area`, with `remaining` records remaining.
+    /// Resumes iteration at byte `position` of `area`, where `remaining` records are left.
     pub(crate) fn resume(batch: Batch<'_>, area: &'a [u8], position: usize, remaining: usize) -> Self {
         let (base_timestamp, delta_mask) = match batch.timestamp_type() {
             TimestampType::CreateTime => (batch.base_timestamp(), -1),

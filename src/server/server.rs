@@ -117,8 +117,9 @@ impl Server {
         &self.advertised
     }
 
-    /// Shuts the server down. It accepts no more requests, responds to producers whose records are being synced, and
-    /// closes all connections. Clients keep trying to reconnect until they are closed too.
+    /// Shuts the server down. It accepts no more requests, waits up to five seconds to respond to producers whose
+    /// records are being synced, and closes all connections. Clients keep trying to reconnect until they are closed
+    /// too.
     pub fn close(self) {}
 }
 

@@ -30,7 +30,8 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
     /// system cannot provide one.
     ///
     /// Copies of the file have a different identity, and so does the same file after a reboot or a remount. As long as
-    /// the identity is unchanged, the page cache still reflects everything written to the file.
+    /// the identity is unchanged and no write-back has failed, reads return everything written to the file, synced or
+    /// not.
     fn cache_identity(&self, _path: &Path) -> Option<String> {
         None
     }
@@ -41,7 +42,8 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
         true
     }
 
-    /// Creates `dir` and its missing parents. Succeeds if it already exists.
+    /// Creates `dir`, and succeeds if it already exists. Missing parents are created too, except inside a data
+    /// directory that is pinned on Unix.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// Returns the entries of `dir`, sorted by name and without duplicates. Entries removed concurrently may be
@@ -126,8 +128,9 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Makes the content durable, along with the metadata needed to read it back (`fdatasync`). After a failure the
-    /// state on disk is unknown, and a successful retry does not prove that the data is durable.
+    /// Makes the content durable, along with the metadata needed to read it back (`fdatasync`). A disk that is set to
+    /// use barriers on macOS only orders the writes. After a failure the state on disk is unknown, and a successful
+    /// retry does not prove that the data is durable.
     fn sync(&self, point: SyncPoint) -> io::Result<()>;
 
     /// Starts write-back of a range, so that a later [`sync`](DiskFile::sync) has less to wait for. Gives no durability
@@ -183,7 +186,7 @@ pub(crate) enum OpenMode {
     /// Creates or truncates a file, and opens it for reading and writing.
     Create,
     /// Opens an existing file for direct reads, which bypass the page cache. The kernel writes dirty pages back before
-    /// such a read, but they are only durable after the next sync.
+    /// such a read, but they are only durable after the next sync. Platforms without `O_DIRECT` use ordinary reads.
     Direct,
 }
 

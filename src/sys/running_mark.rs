@@ -8,8 +8,8 @@
 //! - The file is never synced, because it is meaningless once the page cache is lost.
 //! - The next open deletes the file before trusting it. If the deletion fails, as on a read-only disk, the file is not
 //!   trusted.
-//! - The file is deleted as soon as any write or sync fails, even if that error is otherwise harmless. The page cache
-//!   may then hold data that the device lacks, and the kernel may drop it at any time.
+//! - The file is deleted as soon as a segment's sync fails, an append fails for a reason other than a full disk, or a
+//!   log fails. The page cache may then hold data that the device lacks, and the kernel may drop it at any time.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -41,8 +41,8 @@ impl<T> Reloadable<T> {
     }
 
     /// Reloads the files if they have changed and then stayed the same for one check. The delay avoids reading a
-    /// half-written file, because some of the rules can allow more than all of them. Returns whether the value was
-    /// replaced.
+    /// half-written file: an ACL file that still lacks its deny rules would allow too much. Returns whether the value
+    /// was replaced.
     pub(super) fn reload(&self) -> bool {
         let [loaded, seen] = &mut *self.stamps.lock();
         if std::mem::replace(seen, stamps(&self.files)) != *seen || seen == loaded {

@@ -111,7 +111,8 @@ impl Users {
         self.0.get(user).and_then(|credentials| credentials.get(&hash)).unwrap_or(&decoy).clone()
     }
 
-    /// Replaces the file atomically.
+    /// Writes and syncs a temporary file in `dir`, and renames it over `path`. The caller must sync `dir` to make the
+    /// rename durable.
     fn write(&self, path: &Path, dir: &Path) -> io::Result<()> {
         let mut file = tempfile::NamedTempFile::new_in(dir)?; // accessible only to its owner
         #[cfg(unix)]
@@ -199,7 +200,8 @@ pub fn remove_user(file: impl AsRef<Path>, user: &str) -> Result<bool> {
     change(file.as_ref(), |users| users.0.remove(user).is_some())
 }
 
-/// Applies `update` to the users under a file lock, and rewrites the file if `update` returns `true`.
+/// Applies `update` to the users under a file lock, and rewrites the file if `update` returns `true`. The directory is
+/// synced only on Unix.
 fn change(path: &Path, update: impl FnOnce(&mut Users) -> bool) -> Result<bool> {
     let failed = |error| Error::io("write the credentials", path, error);
     let path = &path.canonicalize().or_else(|_| std::path::absolute(path)).map_err(failed)?; // write through a symlink

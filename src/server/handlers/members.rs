@@ -178,8 +178,8 @@ fn read_sync(request: &Request<'_>) -> Result<(String, SyncGroup), Disconnect> {
 /// A request that the coordinator has accepted, and the waiter that is woken when its response is ready.
 type PendingGroupRequest = Result<(Arc<group::PendingResponse>, Arc<Waiter>), GroupError>;
 
-/// Submits a request to the coordinator on a blocking thread. The group may retain `len` bytes; until then they are
-/// charged to the request.
+/// Submits a request to the coordinator on a blocking thread. `len` is the number of bytes that the group may retain
+/// from it. They are charged to the memory budget for members, and the request is rejected if that is used up.
 async fn submit_to_coordinator(
     client: &Arc<Client>,
     group: &str,

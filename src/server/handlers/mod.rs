@@ -106,8 +106,8 @@ pub(super) async fn dispatch(
     }
 }
 
-/// Returns whether a request of this type can wait for other clients for an arbitrary time. Such a handler retains no
-/// request memory while it waits.
+/// Returns whether a request of this type can wait for other clients for an arbitrary time. The connection releases the
+/// memory reservation of such a request before it waits.
 pub(super) fn waits_for_others(api: Api) -> bool {
     matches!(api, Api::Fetch | Api::ShareFetch | Api::JoinGroup | Api::SyncGroup)
 }
@@ -133,7 +133,8 @@ impl Request<'_> {
         }
     }
 
-    /// Decodes the request and runs `handler` on a blocking thread of `queue`.
+    /// Decodes the request and runs `handler` on a blocking thread of `queue`. A large request runs in `LargeRequests`
+    /// instead, unless it is an administrative change.
     fn run_in<Q: RequestBody + 'static, A: ResponseBody + 'static>(
         self,
         queue: WorkQueue,

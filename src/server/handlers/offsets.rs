@@ -19,8 +19,8 @@ use crate::wait::{Completion, CompletionFuture};
 /// A topic's name, and the offset lookup requested for each of its partitions.
 type TopicOffsetLookups = (String, Vec<(i32, Result<(Arc<Partition>, OffsetSpec), ApiError>)>);
 
-/// Handles `ListOffsets`. It first waits, without occupying a thread, until records that were acknowledged with
-/// `acks=1` are visible to readers.
+/// Handles `ListOffsets`. Unless only the earliest offset is requested, it first waits, without occupying a thread,
+/// until records that were acknowledged with `acks=1` are visible to readers.
 pub(super) async fn list_offsets(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let ((topics, level), Request { client, header, .. }) = (request.decode_with(plan_lookups).await?, request);
     let lookup = topics.iter().flat_map(|(_, parts)| parts).filter_map(|(_, lookup)| lookup.as_ref().ok());

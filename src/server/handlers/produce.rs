@@ -56,8 +56,8 @@ impl PendingBatch {
         PendingWrite::new(Arc::clone(&self.partition), self.batch.last_offset + 1)
     }
 
-    /// Whether the response waits for durability. A transactional batch always does, because its producer cannot send it again
-    /// after a restart of the server.
+    /// Returns whether the response waits for durability. A transactional batch always does, because its producer
+    /// cannot send it again after a restart of the server.
     fn needs_durability(&self, request: &ProduceRequest) -> bool {
         request.acks == ACKS_ALL || self.producer.is_some()
     }
@@ -65,8 +65,9 @@ impl PendingBatch {
 
 type AppendResult = Result<PendingBatch, BatchError>;
 
-/// Appends the batches of a request. The returned future responds once they are as durable as `acks` and their topics
-/// require.
+/// Appends the batches of a request. With `acks=all`, and for transactional batches, the returned future responds once
+/// they are as durable as their topics require. Otherwise `acks=1` responds without waiting for a sync, regardless of
+/// the topic's durability. `acks=0` sends no response.
 pub(super) async fn produce(Request { client, header, body }: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let mut request = ProduceRequest::read(&header, body)?;
     let mut appended = Vec::new();

@@ -59,7 +59,7 @@ fn heartbeat(client: &Client, header: &RequestHeader, requested: HeartbeatReques
     })
 }
 
-/// Authorizes access to the group, validates the member id, and returns both as a member name.
+/// Authorizes access to the group, validates the member id, and returns both as a member key.
 pub(super) fn member_name(client: &Client, group: &str, id: &str) -> Result<MemberKey, ApiError> {
     client.authorize(Operation::Read, Resource::Group(group))?;
     if id.is_empty() || MAX_MEMBER_ID_BYTES < id.len() {

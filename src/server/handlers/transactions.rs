@@ -199,7 +199,8 @@ pub(super) fn end_txn(
     Ok(wire::EndTxnResponseData { error_code: ApiError::from_result(ended).error_code, ..Default::default() })
 }
 
-/// Appends a batch that was sent with a `transactional.id`. The transaction must be open and include the partition.
+/// Appends a batch that was sent with a `transactional.id`. If the batch is transactional, the transaction must be open
+/// and include the partition, and the append requests an fsync regardless of the topic's durability.
 pub(super) fn append(
     engine: &Engine,
     id: &str,

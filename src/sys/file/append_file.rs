@@ -20,8 +20,8 @@ use crate::types::{FilePos, ReadMode};
 /// without a durability guarantee can also be appended to through a [`WriteMap`].
 ///
 /// Readers need no lock, and the bytes of a returned slice never change. There can be more files than descriptors, so
-/// the descriptor may be closed between two operations. While the file is mapped, the kernel still remembers write-back
-/// errors. If it is not mapped, the descriptor is synced before it is closed.
+/// the descriptor may be closed between two operations. Unsynced appends are synced before that if the file has a
+/// durability guarantee or is not mapped. While the file is mapped, the kernel still remembers write-back errors.
 #[derive(Debug)]
 pub(crate) struct AppendFile {
     handle: Arc<EvictableFile>,
@@ -41,7 +41,8 @@ pub(crate) struct AppendFile {
 /// State of the preallocated tail: the part of the file after the appended bytes.
 #[derive(Debug)]
 struct PreallocatedTail {
-    /// Length of the file. Everything after the appended bytes is preallocated and holds zeros, never old data.
+    /// Length of the file. What was preallocated through this value holds zeros, never old data. A tail that the file
+    /// already had when it was opened has unknown content.
     file_end: u64,
     /// Position up to which the tail was actually written with zeros, and not just allocated.
     zeroed_end: u64,
@@ -100,7 +101,8 @@ const WRITE_MAP_BYTES: [u64; 2] = [16 << 10, 4 << 20];
 /// The ways in which an append can fail.
 #[derive(Debug)]
 pub(crate) enum WriteFailure {
-    /// The append was rolled back. The file is unchanged and accepts further appends.
+    /// The append was rolled back. The published bytes are unchanged, and the file accepts further appends. The
+    /// preallocated tail may have been truncated.
     RolledBack(io::Error),
     /// Part of the bytes may remain after the published end and could not be removed. No further append is allowed.
     Torn(io::Error),
@@ -315,8 +317,9 @@ impl AppendFile {
     /// Maps the bytes after the published end for writing. Each map is larger than the previous one, up to a limit. The
     /// file must [support writable maps](AppendFile::supports_write_maps).
     ///
-    /// Bytes copied into the map become readable with [`publish`](AppendFile::publish). Drop the map before anything
-    /// that can truncate the file: a failing `append`, or [`trim`](AppendFile::trim).
+    /// Bytes copied into the map become readable with [`publish`](AppendFile::publish). Do not access the map again
+    /// after anything that can truncate the file: a failed `append`, `reserve`, `trim_unused_zeros` or
+    /// [`trim`](AppendFile::trim).
     pub(crate) fn open_write_map(&self) -> io::Result<WriteMap> {
         let mut tail = self.writing.lock();
         let (file, end) = (self.handle.get()?, u64::from(self.published()));
@@ -346,8 +349,8 @@ impl AppendFile {
         self.handle.syncs_before_close.store(true, Ordering::Release);
     }
 
-    /// Makes all earlier appends durable. After a failure, every later call fails too, and the file must not be
-    /// appended to.
+    /// Makes all earlier appends durable. Once the sync itself has failed, every later call fails too, and the file
+    /// must not be appended to. A failure to reopen the descriptor can be retried.
     pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<()> {
         let mut failed = self.handle.sync_failed.lock();
         if *failed {

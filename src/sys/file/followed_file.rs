@@ -12,7 +12,7 @@ use crate::types::{FilePos, ReadMode};
 
 /// A read-only view of a file that another process appends to.
 ///
-/// Only bytes that this process has verified as complete are readable. The owning process never modifies them in place;
+/// Only bytes that this process has verified as complete are readable. The owning process never changes their values;
 /// to shorten the file, it replaces it with a new one. The file is mapped only if the file system shows later appends
 /// through an existing map.
 #[derive(Debug)]

@@ -13,7 +13,8 @@ use crate::types::ReadMode;
 
 /// A resource that can be closed to stay within a limit, and reopened later.
 pub(crate) trait Evict: fmt::Debug + Send + Sync {
-    /// Closes the resource, unless it is in use or was used since the last attempt. Never blocks.
+    /// Closes the resource, unless it is in use or was used since the last attempt. Skips a resource that another
+    /// thread has locked, but may block on the disk to sync the file first.
     fn try_evict(&self) -> Eviction;
 }
 
@@ -84,8 +85,8 @@ pub(crate) struct OpenFiles {
     pub(crate) active_maps: EvictionQueue,
     /// Unmaps large unused maps in the background.
     pub(crate) drop_queue: DropQueue,
-    /// The marker file that lets the next open trust the page cache after a process kill. The first I/O failure removes
-    /// it.
+    /// The marker file that lets the next open trust the page cache after a process kill. It is removed as soon as the
+    /// page cache may differ from the device, for example after a failed sync.
     pub(crate) running: RunningMarker,
     /// Statistics on the duration of syncs.
     pub(crate) sync_times: SyncTimes,

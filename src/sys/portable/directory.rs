@@ -39,7 +39,8 @@ impl PinnedDirectory {
         Ok(())
     }
 
-    /// Does nothing. The marker file is only locked on platforms where a locked file can be deleted.
+    /// Does nothing. This implementation locks only the lock file, which Windows does not allow to be deleted while it
+    /// is held.
     pub(crate) fn lock_marker(&self) {}
 
     /// Releases the directory lock.

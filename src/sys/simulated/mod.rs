@@ -1,7 +1,7 @@
 //! A simulated disk that tracks durable state separately from what the process sees.
 //!
 //! The process works on a real directory, which plays the role of the page cache, so maps, reads and names are real.
-//! Every modification is also appended to a log of [`Change`]s, and a [`Device`] tracks which of them are synced. A
+//! Every modification is also appended to a log of `DiskChange`s, and a `Device` tracks which of them are synced. A
 //! power cut replays a prefix of that log and chooses which unsynced changes survive.
 //!
 //! - A file sync makes only that file's content and length durable, and a directory sync only that directory's entries.

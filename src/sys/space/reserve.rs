@@ -27,8 +27,8 @@ const REGROWN_MAX: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Reserve {
     held: Mutex<ReservedResources>,
-    /// Whether part of the reserve was released. Written under the `held` lock; a stale value costs one more failed
-    /// write.
+    /// Whether part of the reserve may have been released. Any thread that finds the disk full sets it, and it is
+    /// cleared under the `held` lock. A stale value costs one more failed write.
     is_depleted: AtomicBool,
     /// Whether the disk was full, and the reserve has not been complete since. A stale value delays reclaiming by one write.
     is_disk_full: AtomicBool,

@@ -11,8 +11,8 @@ use rustix::io::Errno;
 
 /// An io_uring instance that is used only to sync files.
 pub(in crate::sys) struct Ring {
-    /// Taken out while a batch of syncs runs. If the batch cannot finish, the ring is closed, so that the next batch
-    /// never sees its completions and opens a new ring.
+    /// Taken out while a batch of syncs runs. If the batch cannot finish, the ring is closed. The next batch then opens
+    /// a new ring, and so never sees the old batch's completions.
     ring: Option<IoUring>,
 }
 

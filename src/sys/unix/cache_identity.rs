@@ -33,9 +33,8 @@ fn unique_mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
 /// - The boot id changes with every boot, and a mount id is never reused.
 /// - A file that is copied or unpacked over the original can get the same inode number and timestamps, except for the
 ///   birth time.
-/// - Only file systems qualify that honor direct reads and have no snapshots that keep the original's inode numbers and
-///   timestamps.
-///   times of the original.
+/// - A file system qualifies only if it honors direct reads, and has no snapshots that keep the original's inode
+///   numbers and timestamps. These are ext4 and XFS, and also tmpfs, which has no device.
 #[cfg(target_os = "linux")]
 pub(super) fn whereabouts(dir: BorrowedFd<'_>, name: &Path) -> Option<String> {
     use rustix::fs::{Mode, OFlags, fstatfs, openat};

@@ -15,8 +15,8 @@ use super::record_lock::{lock_records, unlock_records};
 /// The lock on a data directory, held until this value is dropped. The kernel releases it when the process exits for
 /// any reason. The lock file contains the owner's process id, for the error message of a second opener.
 ///
-/// The file is locked in two ways: with `flock`, which all versions of thalweg use, and with the `fcntl` record lock
-/// that Apache Kafka uses.
+/// The file is locked with `flock`, which all versions of thalweg use. On Linux it is also locked with the `fcntl`
+/// record lock that Apache Kafka uses; on other systems Kafka is not excluded.
 #[derive(Debug)]
 pub(super) struct DirectoryLock {
     file: File,

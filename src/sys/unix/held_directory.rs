@@ -117,8 +117,9 @@ impl PinnedDirectory {
     /// Checks that no other directory has taken this one's path, and that this process still holds the lock. Otherwise
     /// ownership is lost, and all further changes are rejected.
     ///
-    /// Called periodically, and before any data counts as durable, because a restart would not find data in a replaced
-    /// directory. A directory that was only renamed, with nothing new at its path, passes the check.
+    /// Called periodically, before each change to a directory entry, and after each file sync, because a restart would
+    /// not find data in a replaced directory. A directory that was only renamed, with nothing new at its path, passes
+    /// the check. A lock file that was removed is created and locked again if possible.
     pub(super) fn check_ownership(&self) -> io::Result<()> {
         self.check()?;
         let mut lock = self.lock.lock();

@@ -21,14 +21,14 @@ use crate::types::FilePos;
 ///
 /// The slices are sound because bytes below the published end are never modified or truncated while the map exists:
 ///
-/// - [`AppendFile`](crate::sys::AppendFile) is the only writer of a mapped file. It writes only after the published end
-///   and cannot shrink the file below it. The directory lock excludes other brokers.
+/// - [`AppendFile`](crate::sys::AppendFile) is the only writer of a file that its broker has mapped. It writes only
+///   after the published end and cannot shrink the file below it. The directory lock excludes other brokers.
 /// - A read-only process publishes only batches that it verified as complete, through
 ///   [`FollowedFile`](crate::sys::FollowedFile), and maps sealed segments. The owning process never shortens either in
-///   place, but replaces the file.
+///   place, but replaces the file. Its recovery may rewrite a file in place, but only with the same bytes.
 ///
-/// The guarantee breaks if a user edits or truncates files in an open data directory, or if the device loses a page.
-/// The process then receives SIGBUS.
+/// The guarantee breaks if a user edits or truncates files in an open data directory, or if the device loses a page. An
+/// edit changes borrowed bytes. After a truncation or a lost page, the process receives SIGBUS.
 #[derive(Debug)]
 pub(crate) struct Mapping {
     map: Mmap,
@@ -133,7 +133,7 @@ impl Mapping {
         self.slice(range).is_some_and(|bytes| self.probe.are_samples_resident(bytes, start, step))
     }
 
-    /// Advises the kernel that `range` will be read soon. Does not block.
+    /// Advises the kernel that `range` will be read soon. Does not wait for the read.
     pub(crate) fn will_need(&self, range: Range<FilePos>) {
         let _ = self.map.advise_range(Advice::WillNeed, range.start as usize, range.len()); // only a hint
     }

@@ -5,8 +5,8 @@ use std::fs::File;
 use super::super::lock::LockFailure;
 
 /// Locks the whole file with an open file description lock. A per-process `F_SETLK` lock would be released whenever any
-/// code in the process closes the file. Succeeds if the system does not support such locks, because no other process
-/// can hold one then.
+/// code in the process closes the file. Succeeds without locking if the system does not support such locks or has none
+/// available (`ENOLCK`).
 #[cfg(target_os = "linux")]
 pub(super) fn lock_records(file: &File) -> Result<(), LockFailure> {
     use std::io;

@@ -37,9 +37,9 @@ impl WriteMap {
         let mut options = MmapOptions::new();
         options.offset(u64::from(range.start)).len(range.len());
         // SAFETY: `slice_mut` is the only access to the map, and only the file's single appender uses it. It writes
-        // only after the published end, so no other reference to those bytes exists in this process. The range is not
-        // truncated while it is mapped, because the writer drops the map before it truncates or stops using the file.
-        // Other processes that read these bytes verify their CRCs.
+        // only after the published end, so no other reference to those bytes exists in this process. The map is never
+        // accessed after a truncation: the writer drops it before it trims or stops using the file, and immediately
+        // after a failed append, which truncates. Other processes that read these bytes verify their CRCs.
         let map = unsafe { options.map_mut(file) }?;
         #[cfg(target_os = "linux")]
         match map.advise(memmap2::Advice::PopulateWrite) {
@@ -49,8 +49,8 @@ impl WriteMap {
         Ok(WriteMap { map, start: range.start, data_dir: data_dir.cloned(), _permit: count })
     }
 
-    /// Returns the `len` bytes at file position `pos` for the appender to fill. Returns `None` if they are not all
-    /// mapped, or if the data directory may no longer be changed.
+    /// Returns the `len` bytes at file position `pos` for the appender to fill. `pos` must not be below the published
+    /// end. Returns `None` if the bytes are not all mapped, or if the data directory may no longer be changed.
     #[inline]
     pub(crate) fn slice_mut(&mut self, pos: FilePos, len: usize) -> Option<&mut [u8]> {
         if self.data_dir.as_ref().is_some_and(|data_dir| data_dir.check().is_err()) {
