@@ -41,7 +41,7 @@ pub(crate) struct JoinGroup {
     pub(crate) new_member_id: String,
     /// Whether a new member must repeat the request with its new id before it is admitted (KIP-394).
     pub(crate) requires_known_member_id: bool,
-    /// Whether the client supports [`Joined::skip_assignment`] (KIP-814).
+    /// Whether the client supports [`JoinGroupResponse::skip_assignment`] (KIP-814).
     pub(crate) supports_skip_assignment: bool,
     pub(crate) instance_id: Option<String>,
     pub(crate) client_id: String,

@@ -1,8 +1,9 @@
 //! The state machine for all groups.
 //!
-//! It has no clock, log or thread. Each method either reads the state or returns the records to write. Persistent state
-//! changes only through [`apply`](GroupStateMachine::apply) and [`on_record_written`](GroupStateMachine::on_record_written), so live operation and
-//! replay after a restart share one code path.
+//! It has no clock, log or thread. A method that needs a persistent change returns the records to write, and the change
+//! takes effect through [`apply`](GroupStateMachine::apply) or
+//! [`on_record_written`](GroupStateMachine::on_record_written). Live operation and replay after a restart therefore
+//! share one code path. Timers and the progress of a classic rebalance change in memory only.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
@@ -93,7 +94,7 @@ impl GroupStateMachine {
         config.assignors = config.assignors.drain(..).map(replace).collect();
     }
 
-    /// Applies a record that is in the log. Records must be applied in log order.
+    /// Applies a record that is in the log. Records with the same key must be applied in log order.
     pub(super) fn apply(&mut self, record: CoordinatorRecord, now: EventTime) {
         match record {
             CoordinatorRecord::OffsetCommit { group, topic, partition, committed } => {

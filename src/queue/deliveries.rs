@@ -205,7 +205,8 @@ impl Deliveries {
     /// `Ok` or `()` accepts the record. After an error or a panic, the record is retried later. Return an
     /// [`End`](super::End) for other outcomes.
     ///
-    /// The outcome is appended to the state log before the handler gets the next record, and is synced within a second.
+    /// The outcome is appended to the state log before the handler gets the next record. It is synced within a second,
+    /// unless `share.coordinator.state.topic.durability` is `os`.
     ///
     /// A handler that exceeds the job timeout is logged. Until it returns, no other handler of this broker starts its
     /// record, or with `share.order=key` another record with its key. If it succeeds before the record is redelivered

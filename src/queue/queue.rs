@@ -228,7 +228,8 @@ impl Queue {
         &self.producer
     }
 
-    /// Adds a job. When [`wait`](Ack::wait) returns, the job is on disk and workers can see it.
+    /// Adds a job. When [`wait`](Ack::wait) returns, workers can see the job, and it is as durable as the queue's
+    /// [`durability`](QueueConfig::durability) requires. By default, that means synced to disk.
     ///
     /// # Errors
     ///

@@ -377,6 +377,10 @@ impl ShareConsumer {
 
     /// Commits the acknowledgements, releases the other records, and leaves the group.
     ///
+    /// In `implicit` mode, records of the last poll that were not committed are released, not accepted. The call does
+    /// not wait for durability. Call [`commit_sync`](ShareConsumer::commit_sync) first to accept those records or to
+    /// wait.
+    ///
     /// # Errors
     ///
     /// The error of the first acknowledgement that failed.

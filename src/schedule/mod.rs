@@ -17,8 +17,8 @@
 //!
 //! # Invariants
 //!
-//! - An unsent entry is in the slot of its hour, or in the slot of the wheel's [position](schedule::Position) if its
-//!   hour has passed. The wheel visits each slot once every 256 hours, and leaves no due entry in it.
+//! - An unsent entry is in the slot of its hour, or in the slot of the wheel's [position](schedule::WheelPosition) if
+//!   its hour has passed. The wheel visits each slot once every 256 hours, and leaves no due entry in it.
 //! - A record that is committed as sent is durable in its topic, regardless of that topic's durability mode. An entry
 //!   is deleted only after it was sent or is durable elsewhere.
 //! - No entry is sent to a topic that was created after the entry. See [`deletions`].
@@ -27,7 +27,8 @@
 //! # After a crash
 //!
 //! The wheel resumes at the last commit, so up to 1000 records that were sent since then are sent again. If it was
-//! moving entries out of a finished hour, it continues, and up to 1000 entries are stored twice.
+//! moving entries out of a finished hour, it continues, and up to 1000 entries are stored twice. After a power failure,
+//! these limits hold only if `offsets.topic.durability` is `fsync`, because the last commits may otherwise be lost.
 
 mod ack;
 mod counts;

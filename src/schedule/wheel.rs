@@ -8,7 +8,7 @@
 //!    and everything before them is deleted.
 //!
 //! Progress is committed after a second or 1000 records, whichever comes first, and never before the records are
-//! durable in their topics. After a crash, at most 1000 records are therefore sent twice.
+//! durable in their topics. After a crash that loses no commit, at most 1000 records are therefore sent twice.
 
 use std::time::{Duration, Instant};
 
@@ -53,7 +53,8 @@ pub(super) struct TimingWheel {
     /// The offset up to which the slot has been read, or `None` if reading has not started.
     read_to: Option<Offset>,
     /// The slot's end offset at the last check. Nothing is sent until the slot is read up to here, because a
-    /// cancellation follows the record that it cancels.
+    /// cancellation follows the record that it cancels. The exception is when [late entries fill the
+    /// memory](UnsentEntries::is_full): sending then starts earlier.
     read_target: Offset,
     unsent: UnsentEntries,
     sending: Option<DueSend>,
@@ -409,7 +410,7 @@ impl TimingWheel {
         if has_moved && self.last_commit_at.is_none_or(is_commit_due) { self.commit(schedule) } else { Ok(()) }
     }
 
-    /// Commits the progress. The commit is durable on return.
+    /// Commits the progress. On return, the commit is as durable as `offsets.topic.durability` requires.
     pub(super) fn commit(&mut self, schedule: &Schedule) -> Result<()> {
         if schedule.topic()?.is_none() {
             return Ok(());

@@ -394,7 +394,7 @@ impl ShareGroup {
         StateKey { group, topic_id, partition: partition.name().partition() }
     }
 
-    /// Records in `__consumer_offsets` which partitions the group has state for.
+    /// Records in `__consumer_offsets` which partitions the group has state for. Does not wait for a sync.
     pub(super) fn record_topics(&self) -> Result<()> {
         let mut topics: Vec<SharedTopic> = Vec::new();
         for ensure_share_partitions in self.share_partitions() {

@@ -129,7 +129,8 @@ impl ShareGroups {
         self.groups.lock().values().cloned().collect()
     }
 
-    /// Adds a member to its group, and creates the group if it does not exist. The group is durable on return.
+    /// Adds a member to its group, and creates the group if it does not exist. The call that creates the group waits
+    /// until its record is as durable as `offsets.topic.durability` requires.
     ///
     /// # Errors
     ///
@@ -292,7 +293,8 @@ impl ShareGroups {
         }
     }
 
-    /// Deletes an empty group's state for a topic. The deletion is durable on return.
+    /// Deletes an empty group's state for a topic. The deletion is durable on return, except for state that was lost to
+    /// corruption: after a power failure, that may be reported as lost again.
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
         let lock_empty_group = self.lock_empty_group(name)?;
         if self.context.state_log.clear_lost(|key, lost| key.group == name && lost == topic) {

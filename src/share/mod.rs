@@ -12,9 +12,10 @@
 //!
 //! # After a crash
 //!
-//! A record stays finished if its acknowledgement was waited for. Records that were acquired become available immediately,
-//! and keep their delivery counts. A power failure can leave state that refers to offsets beyond the end of its partition.
-//! That state is truncated when the broker opens, before anything is appended at those offsets.
+//! An acknowledgement that was written survives a process crash. It survives a power failure if it was waited for and
+//! `share.coordinator.state.topic.durability` is `fsync`, the default. Records that were acquired become available
+//! immediately, and keep their delivery counts. A power failure can leave state that refers to offsets beyond the end
+//! of its partition. That state is truncated when the broker opens, before anything is appended at those offsets.
 
 mod ack;
 mod dead_letters;

@@ -57,7 +57,8 @@ impl Drop for BackupHold<'_> {
 }
 
 impl ShareContext {
-    /// Prunes the state on a full disk, before it uses up the reserve. Called after each write of state, with no lock held.
+    /// Prunes the state on a full disk, before it uses up the reserve. Called after each write of state, with no lock
+    /// of a share-partition held.
     pub(super) fn after_write(&self) {
         if self.topics.reserve().is_disk_full()
             && let Some(groups) = self.state_log.owner()
@@ -79,7 +80,8 @@ impl ShareGroups {
     /// Frees as much space as possible, for a producer that has found the disk full or hit `store.max.bytes`. The
     /// caller must not hold a lock.
     ///
-    /// Returns immediately if nothing was appended since the last call, because no record can have been finished.
+    /// Frees nothing if nothing was appended since the last call, because no record can have been finished. It still
+    /// waits for a thread that is freeing space.
     #[cold]
     pub(crate) fn reclaim(&self) {
         let mut changed = Vec::new();
@@ -287,7 +289,8 @@ impl GroupsByTopic {
         let mut ranges = Vec::new();
         for share in shares {
             let state_log = {
-                // The state in memory is the one in the log while no write is in progress.
+                // While `writer` is locked, no write is in progress, so every record that is finished in memory is also
+                // finished in the state log. That log is synced below.
                 let writer = share.writer.lock();
                 let state = share.state.lock();
                 let (mut from, mut count) = (0, 0);

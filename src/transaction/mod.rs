@@ -19,7 +19,8 @@
 //! - A batch is appended under the lock of its transactional id, while the transaction is `Ongoing`. No batch can
 //!   follow its marker.
 //! - No thread waits for a sync under that lock, because the syncing thread first writes the producers' pending
-//!   batches. A thread that ends a transaction holds an [exclusive operation](entry::Turn) instead.
+//!   batches, which needs the lock. A thread that ends a transaction holds an [exclusive
+//!   operation](entry::ExclusiveOperation) instead.
 //! - The lock order is: a transactional id, then the map of ids or the groups, then a log.
 //! - No transaction is committed during a backup.
 //! - A remote producer gets a response only after its partitions, records or offsets are durable, regardless of the

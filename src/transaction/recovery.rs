@@ -160,8 +160,9 @@ impl TransactionCoordinator {
     }
 }
 
-/// Adds each open transaction of a partition to the state of its transactional id. Aborts open transactions that belong
-/// to no id, if the replayed state is complete.
+/// Adds each open transaction of a partition to the state of its transactional id. Two kinds are aborted here instead:
+/// those whose id has prepared a commit that does not include this partition, and, if the replayed state is complete,
+/// those that belong to no id.
 fn recover_open_transactions(
     partition: &Arc<Partition>,
     by_producer: &HashMap<i64, &TransactionEntry>,

@@ -13,8 +13,9 @@ use crate::types::{Offset, TopicPartition};
 const PARTITIONS_PER_ACK: usize = 32;
 
 impl TransactionCoordinator {
-    /// Like [`add`](Self::add), but durable on return. A remote producer outlives a power loss of the broker. If its
-    /// transaction left no trace, its commit would be mistaken for a retry of the previous one.
+    /// Like [`add`](Self::add), but durable on return, and a transaction that this call starts is resumed after a
+    /// restart. A remote producer outlives a power loss of the broker. If its transaction left no trace, its commit
+    /// would be mistaken for a retry of the previous one.
     pub(crate) fn add_durably(&self, id: &str, producer: ProducerEpoch, partitions: &[TopicPartition]) -> Result<()> {
         // Kafka's clients retry a storage error forever and would never abort, so report an abortable error.
         self.add_partitions(id, producer, partitions, true).map_err(|error| {

@@ -1,8 +1,10 @@
 //! The classic group protocol, in which the group leader computes the assignment for each generation.
 //!
 //! [`ClassicGroup`] is a pure state machine, with no clock, log, thread or randomness. An event can produce responses,
-//! immediately or later, and a record that must be appended before the group handles any other event. Persistent state
-//! changes only by applying such a record, whether it was just written or is replayed after a restart.
+//! immediately or later, and a record that must be appended before the group handles any other event. An assignment
+//! takes effect only when its record is applied, whether that was just written or is replayed after a restart. A
+//! rebalance in progress, including its new generation id, exists only in memory until the leader's assignment is
+//! recorded.
 //!
 //! | state | waits for | next state |
 //! |---|---|---|

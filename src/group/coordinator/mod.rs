@@ -55,8 +55,12 @@ use crate::topic::{Partition, PendingWrite, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Timer, Waiter};
 
-/// The coordinator of all groups in a data directory. A response is sent only after its records are written and are as
-/// durable as `offsets.topic.durability` requires.
+/// The coordinator of all groups in a data directory.
+///
+/// In this module, "durable" means as durable as `offsets.topic.durability` requires. A response that grants an
+/// assignment or acknowledges a commit waits until its records are durable. There is one exception: an in-process
+/// member whose `SyncGroup` request arrives after the leader's does not wait. Leaving a group does not wait either, so
+/// the server waits separately before it responds to a remote member.
 ///
 /// User code never runs under the coordinator's lock.
 #[derive(Debug)]
@@ -325,7 +329,7 @@ impl GroupCoordinator {
 
     /// Commits offsets. The commit is in the log on return, and takes effect once it is durable.
     ///
-    /// - `new_member` is `None` for a consumer with manually assigned partitions.
+    /// - `member` is `None` for a consumer with manually assigned partitions.
     /// - `source_partitions` are the partitions that the offsets were read from, if any. The commit fails if one was
     ///   deleted, because its offsets are not valid in a recreated topic.
     /// - `is_awaited` means that the caller [waits](PendingWrite::wait) for durability immediately.

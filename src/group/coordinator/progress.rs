@@ -7,8 +7,9 @@ use crate::group::record::CommittedOffset;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 impl GroupCoordinator {
-    /// Atomically commits offsets, each with a metadata string, for a group that only the engine uses. These offsets
-    /// never expire, and `offset.metadata.max.bytes` does not apply. Durable on return.
+    /// Commits offsets, each with a metadata string, for a group that only the engine uses. The commit is atomic if it
+    /// fits into one batch of 512 KiB. These offsets never expire, and `offset.metadata.max.bytes` does not apply.
+    /// Durable on return.
     pub(crate) fn commit_internal_offsets(
         &self,
         group: &str,

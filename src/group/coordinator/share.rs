@@ -74,7 +74,8 @@ impl Group {
 }
 
 impl GroupCoordinator {
-    /// Reserves `name` for a share group, unless it already is one. Durable on return.
+    /// Reserves `name` for a share group, and waits until that record is durable. If `name` already is a share group,
+    /// it returns without waiting, even if the thread that reserved the name is still waiting for its sync.
     ///
     /// # Errors
     ///

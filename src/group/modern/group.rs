@@ -21,8 +21,9 @@ use crate::types::Timestamp;
 /// A group whose partitions the coordinator assigns (KIP-848).
 ///
 /// Its methods return records, and its persistent state changes only when they are [applied](ModernGroup::apply). A
-/// live group and one that is replayed after a restart are therefore identical. The records from one call belong in one
-/// batch. Once that is appended, the caller must apply them in order, before making any other call.
+/// live group and one that is replayed after a restart are therefore identical. The records from one call are appended
+/// together, in one batch unless they exceed 512 KiB. The caller must then apply them in order, before making any other
+/// call.
 #[derive(Debug)]
 pub(crate) struct ModernGroup {
     name: String,

@@ -1,9 +1,9 @@
 //! Writing of rejected and exhausted records to the group's dead-letter topic.
 //!
 //! A record is archived only after its dead letter is durable. If a dead letter cannot be written, the group keeps the
-//! record, retries later, and continues to deliver other records. Only a crash between the two steps can duplicate a
-//! dead letter: a failure to write the next dead letter, or the group's state, does not cause an earlier one to be
-//! written again.
+//! record, retries later, and continues to deliver other records. A dead letter can be duplicated if its sync fails, or
+//! if the process ends before the archival is stored. While the broker stays open, a failure to append the next dead
+//! letter, or to write the group's state, does not cause an earlier one to be written again.
 
 use std::thread;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl SharePartition {
         {
             let mut state = self.lock_open_state()?;
             if state.dead_letter_thread.is_some() {
-                return Ok(()); // a thread that deletes a topic also runs the timer's tasks
+                return Ok(()); // another thread is already writing them; a thread that deletes a topic also runs timer tasks
             }
             state.dead_letter_thread = Some(thread::current().id());
         }

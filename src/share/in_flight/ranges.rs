@@ -11,7 +11,8 @@ use crate::share::state::record::{RecordState, StateRange};
 use crate::types::Offset;
 
 impl InFlight {
-    /// Builds the state from stored `snapshot_ranges`, which must be sorted. Offsets between the ranges are available. `wait_max` caps the remaining delay of any record.
+    /// Builds the state from the stored `ranges`, which must be sorted. Offsets between the ranges are available.
+    /// `wait_max` caps the remaining delay of any record.
     pub(in crate::share) fn load(
         start: Offset,
         snapshot_ranges: &[StateRange],

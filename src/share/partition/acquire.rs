@@ -277,5 +277,6 @@ fn options(rules: &GroupRules) -> FetchOptions {
     FetchOptions::new().max_bytes(FETCH_BYTES).isolation_level(rules.isolation_level)
 }
 
-/// The number of keys that are registered for each lock of the partition's state.
+/// The maximum number of records whose keys are read and registered at a time, which bounds how long the `state` lock
+/// is held.
 const KEYS_PER_READ: usize = 10_000;

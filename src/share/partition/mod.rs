@@ -6,7 +6,8 @@
 //! 2. The first thread to lock `writer` appends all pending changes to the state log.
 //! 3. The change is applied if the append succeeded, and rolled back otherwise.
 //!
-//! The `state` and `reader` locks are not held during the append, and no step waits for an fsync.
+//! The `state` and `reader` locks are not held during the append, and none of these steps waits for an fsync. On a full
+//! disk, the writing thread may afterwards prune the state log, which does sync.
 
 mod acknowledge;
 mod acquire;
@@ -43,8 +44,8 @@ pub(crate) struct SharePartition {
     pub(super) state: Mutex<SharePartitionState>,
     /// Notified when a thread stops writing or redriving this partition's dead letters.
     pub(super) dead_letter_writer_idle: Condvar,
-    /// The time for which the timer is scheduled, to avoid scheduling it again. Set by threads that have changed the
-    /// state.
+    /// The time for which the timer is scheduled, to avoid scheduling it again. Read and written under the `state`
+    /// lock.
     timer_deadline: AtomicU64,
     /// Whether the initial start offset is durable. Set once.
     is_initialized: AtomicBool,
@@ -65,7 +66,8 @@ pub(super) struct SharePartitionState {
     changes: Vec<StateChange>,
     round: Arc<WriteRound>,
     overruns: OverrunningHandlers,
-    /// The end of the pause of other groups that a suspected poison record of this partition has caused or waits for.
+    /// When the current pause for an [isolated delivery](super::isolation) ends. Set if a suspected poison record of
+    /// this partition has paused the other groups, or is waiting for the pause of another group to end.
     isolated_until: Option<Micros>,
     /// The number of records that were deleted before they were finished.
     pub(super) lost: u64,
@@ -167,7 +169,7 @@ impl SharePartition {
     }
 
     /// Appends the pending changes of `round`, unless another thread already has, and returns the result. The caller
-    /// must not hold a lock.
+    /// must not hold `reader`, `writer` or `state`, and should hold no other lock, because this runs wakers.
     pub(crate) fn write(&self, round: &Arc<WriteRound>) -> Result<PendingWrite> {
         if let Some(outcome) = round.0.get() {
             return outcome.clone();

@@ -192,7 +192,8 @@ impl StoredState {
 impl StateLog {
     pub(in crate::share) fn new(topics: &Arc<Topics>, settings: &BrokerConfig) -> Self {
         let durability = settings.get_share_coordinator_state_topic_durability();
-        // Callers that wait for durability request their own fsync. Otherwise the topic is synced once a second.
+        // Callers that wait for durability request their own fsync. Otherwise the topic is synced once a second, or not
+        // at all with `Durability::Os`.
         let config = TopicConfig::new()
             .cleanup_policy(CleanupPolicy::Delete)
             .retention(None)

@@ -41,8 +41,8 @@ impl Acknowledgement {
 }
 
 impl SharePartition {
-    /// Applies the acknowledgements of the session `holder`, either all or none, and appends the change to the state
-    /// log.
+    /// Applies the acknowledgements of the session `holder`, and appends the change to the state log. Deliveries end
+    /// either all or none. Lock renewals are applied first, and are not undone if a later step fails.
     ///
     /// # Errors
     ///

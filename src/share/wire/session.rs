@@ -147,7 +147,7 @@ impl ShareSession {
         self.members.groups.find(&self.name.group)
     }
 
-    /// Acknowledges records of one partition, either all or none.
+    /// Acknowledges records of one partition. Their deliveries end either all or none.
     pub(crate) fn acknowledge(&self, partition: &Partition, acks: &[Acknowledgement], may_renew: bool) -> ShareAck {
         ShareAck::new(match self.group().and_then(|group| group.find(partition)) {
             Some(share) => share.acknowledge(self.lock_owner, acks, may_renew),
