@@ -82,7 +82,8 @@ impl Clock for SystemClock {
         Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
     }
 
-    /// Counts from the first call in this process, which is why [`boot_id`](Clock::boot_id) returns `None`.
+    /// Counts from the first call in this process, which is why [`boot_id`](Clock::boot_id) returns `None`. This
+    /// fallback may stop during suspend.
     #[cfg(any(not(unix), thalweg_portable))]
     fn uptime(&self) -> Duration {
         static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();

@@ -477,7 +477,7 @@ impl ClusterConsumer {
     fn must_follow_commits(&self, event: &ClientEvent) -> bool {
         match event {
             ClientEvent::Assigned(_) => !self.partitions.is_empty(),
-            ClientEvent::Revoked(_, is_lost) => !is_lost && self.auto_commit.interval().is_some(), // its commit would queue after them
+            ClientEvent::Revoked(_, is_lost) => !is_lost && self.auto_commit.interval().is_some(), // the automatic commit would block on the earlier ones
             ClientEvent::Released(_) => true,
             _ => false,
         }

@@ -232,7 +232,8 @@ impl Consumer {
 
     /// Returns the number of records between the position and the readable end of the partition.
     ///
-    /// The result is `None` while the position is unknown. The call does not block, and does not look up the position.
+    /// The result is `None` while the position is unknown. The call does not look up the position. It does not block on
+    /// a local broker, but on a cluster it requests the end offset.
     ///
     /// At [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), polls may skip some of the counted records.
     ///

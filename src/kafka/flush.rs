@@ -6,8 +6,8 @@ use std::time::Duration;
 use rdkafka::bindings::rd_kafka_flush;
 use rdkafka::producer::{BaseProducer, Producer, ProducerContext};
 
-/// Sends all queued records without lingering, and waits up to `time` for their delivery. Another thread must poll the
-/// producer meanwhile.
+/// Sends all queued records without lingering, and waits up to `time` for their delivery. The call does not handle
+/// delivery reports, so it waits for the whole `time` unless another thread polls the producer.
 pub(super) fn flush<C: ProducerContext + 'static>(producer: &BaseProducer<C>, time: Duration) {
     let time = c_int::try_from(time.as_millis()).unwrap_or(c_int::MAX);
     // SAFETY: the native client lives as long as `producer`, and `rd_kafka_flush` may be called from any thread.

@@ -166,8 +166,8 @@ impl Ack {
     ///   [`StoreFull`](crate::ErrorKind::StoreFull).
     /// - [`Closed`](crate::ErrorKind::Closed).
     ///
-    /// The record may be in the log after [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io). Sending it
-    /// again can store it twice.
+    /// The record may be in the log after [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io), and
+    /// on a Kafka cluster also after `Timeout` or `Closed`. Sending it again can store it twice.
     ///
     /// Inside a producer's callback, the call fails with [`IllegalState`](crate::ErrorKind::IllegalState) if the record is not
     /// acknowledged yet, because it would deadlock.

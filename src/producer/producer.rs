@@ -220,7 +220,8 @@ impl Producer {
         dispatch!(&self.backend, close())
     }
 
-    /// Closes the producer like [`close`](Producer::close), but waits for at most about `timeout`.
+    /// Closes the producer like [`close`](Producer::close), but waits for at most about `timeout` for records to be
+    /// written. On a local broker, the timeout does not limit the sync of the records that were written.
     ///
     /// Records that are unwritten by then fail with [`Closed`](ErrorKind::Closed), unless their batch is already being written.
     ///

@@ -80,8 +80,9 @@ impl ClusterConsumer {
         Ok(())
     }
 
-    /// Rewinds the reader to the positions, so that the error repeats until the application seeks past the batch or pauses its
-    /// partition. Returns an error that names both, or `unlocated` if the batch is not found again.
+    /// Restarts all fetches at their positions, so that the error repeats until the application seeks past the
+    /// unreadable batch or pauses its partition. Returns an error with the batch's partition and offset, or `unlocated`
+    /// if the batch is not found again.
     pub(super) fn rewind_to_unreadable(&mut self, unlocated: Error) -> Error {
         for state in self.partitions.values_mut() {
             state.is_fetching = false;

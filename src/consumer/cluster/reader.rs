@@ -47,8 +47,8 @@ pub(crate) trait ConsumerTransport: Send + Sync {
     /// Returns the group's committed offsets, in the order of `partitions`.
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>>;
 
-    /// Queues a commit. Commits are sent in order, and one fails instead if `is_valid` returns `false` when its turn
-    /// comes.
+    /// Queues a commit. Commits are sent in order. A commit fails without being sent if `is_valid` returns `false` when
+    /// it reaches the front of the queue.
     ///
     /// # Errors
     ///
@@ -115,7 +115,7 @@ pub(crate) enum ClientEvent {
     Released(Vec<TopicPartition>),
     /// A partition's fetch position is out of range.
     OutOfRange,
-    /// Some partition continues with a batch that cannot be read. The reader may have skipped it.
+    /// The next batch of an unidentified partition cannot be read. The client library may have skipped it.
     Unreadable(Error),
     Failed(Error),
     /// A fatal error. The client library cannot be used any more.

@@ -221,7 +221,7 @@ impl Membership {
 
     pub(super) fn metadata(&self, context: &ConsumerContext) -> Result<ConsumerGroupMetadata> {
         let identity = self.member().and_then(LocalMember::identity);
-        let identity = identity.filter(|identity| 0 <= identity.generation); // a negative generation is about to rejoin
+        let identity = identity.filter(|identity| 0 <= identity.generation); // a member with a negative generation is about to rejoin
         let (generation_id, member_id) = identity.map(|identity| (identity.generation, identity.member_id)).unzip();
         let group_instance_id = context.config().get_group_instance_id().map(str::to_owned);
         Ok(ConsumerGroupMetadata {

@@ -210,7 +210,8 @@ pub(super) fn from_cluster(
             return Err(active_members_error(group.name()));
         }
         engine.coordinator.alter_offsets(group.name(), &offsets).map_err(ClusterFailure::Permanent)?;
-        // The command reports the group as moved, so the commit must survive a power cut in every mode.
+        // The run reports the group as translated, so the commit must survive a power cut regardless of
+        // `offsets.topic.durability`.
         let offsets = engine.coordinator.offsets_partition(group.name()).map_err(ClusterFailure::Permanent)?;
         offsets.sync_to(Offset::MAX).map_err(ClusterFailure::Permanent)?;
         translated.count += 1;

@@ -194,8 +194,8 @@ impl Mirror {
         self.run_until(RunMode::Once)
     }
 
-    /// Stops the current run, or the next one if none is in progress. An unfinished transaction is aborted, and a later
-    /// run sends its records again.
+    /// Stops the current run, or the next one if none is in progress. An unfinished transaction stays open until the
+    /// next run or the cluster's `transaction.timeout.ms` aborts it. A later run sends its records again.
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::SeqCst);
         let waker = self.waker.lock();
@@ -241,7 +241,7 @@ impl Mirror {
         let mut backlog = self.backlog.lock();
         backlog.commit(&self.engine, &self.config);
         backlog.clear();
-        self.stopped.store(false, Ordering::SeqCst); // reset last, because `stop` may be called before the run
+        self.stopped.store(false, Ordering::SeqCst); // not reset at the start, because `stop` may precede the run
         outcome
     }
 

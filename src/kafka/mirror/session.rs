@@ -331,8 +331,10 @@ impl OutboundSession {
             }
         }
         self.check_delivery_reports()?;
+        // `check_delivery_reports` ignores purged records while anything is in flight, and librdkafka's log events
+        // count as in flight too.
         if !self.producer.context().failed_records.lock().is_empty() {
-            return Err(ClusterFailure::Rejected(Vec::new())); // purged records: log lines also count as in flight
+            return Err(ClusterFailure::Rejected(Vec::new()));
         }
         // If this fails, the next session learns from the checkpoints whether the commit succeeded.
         self.producer.commit_transaction(REQUEST_TIMEOUT).map_err(|error| self.classify_error("commit", &error))

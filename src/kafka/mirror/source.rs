@@ -56,7 +56,8 @@ impl TargetConstraints {
     }
 
     /// Returns whether the cluster may later accept a record that it rejected for its timestamp: either the timestamp
-    /// is valid by the local clock, so one of the clocks is wrong, or it is at most a day too early.
+    /// is valid by the local clock, so one of the clocks is wrong, or it exceeds the limit for future timestamps by at
+    /// most a day.
     pub(super) fn may_accept_later(self, time: Timestamp, now: Timestamp) -> bool {
         let latest = now.saturating_add(self.after_ms).saturating_add(MAX_FUTURE_WAIT_MS);
         (now.saturating_sub(self.before_ms)..=latest).contains(&time)
@@ -343,9 +344,9 @@ impl MirrorSource {
         }
     }
 
-    /// Syncs each partition that has advanced, and returns its new checkpoint. The sync comes first because the cluster
-    /// must not have records that a local power cut can lose: their offsets would be reused, and the new records
-    /// skipped.
+    /// Syncs each partition that has advanced, and returns its new checkpoint. Call it before the commit, because the
+    /// cluster must not commit records that a local power cut can lose: their offsets would be reused, and the new
+    /// records skipped.
     pub(super) fn sync_and_collect_checkpoints(&self) -> Result<Vec<(String, String)>> {
         let sync_and_collect_checkpoints = self.partitions.values().filter(|part| part.replicated < part.sent);
         let checkpoint = |part: &SourcePartition| {
@@ -357,8 +358,8 @@ impl MirrorSource {
         sync_and_collect_checkpoints.map(checkpoint).collect()
     }
 
-    /// Marks all sent records as replicated after a commit. Calls `sync_and_collect_checkpoints` with each partition of the transaction and
-    /// its new offset.
+    /// Marks all sent records as replicated after a commit. Calls `on_advanced` with each partition of the transaction
+    /// and its new offset.
     pub(super) fn mark_committed(&mut self, mut sync_and_collect_checkpoints: impl FnMut(&TopicPartition, Offset)) {
         for (name, part) in self.partitions.iter_mut().filter(|(_, part)| part.replicated < part.sent) {
             (part.replicated, part.last_replicated) = (part.sent, part.last);

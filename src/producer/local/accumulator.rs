@@ -2,8 +2,8 @@
 //!
 //! There are two locks, so that adding a record never waits for another thread's disk write:
 //!
-//! - `state` is held only as long as it takes to encode a record. It guards the open batch and the queue of closed
-//!   batches.
+//! - `state` guards the open batch and the queue of closed batches. It is held only to encode a record or, for a direct
+//!   append, to copy it into the mapped log.
 //! - `writer` is held by the thread that appends. It takes closed batches from the queue one by one, so they reach the
 //!   log in the order in which they were closed. If a sender closes a batch while another thread holds `writer`, it
 //!   leaves the batch in the queue. That thread checks the queue again after unlocking, so the batch is not stranded.
@@ -62,7 +62,8 @@ pub(in crate::producer) struct PartitionQueue {
     state: CachePadded<Mutex<QueueState>>,
     writer: CachePadded<Mutex<WriterState>>,
     /// Bytes in closed batches that are not in the log yet. Increased under `state`, and decreased by the thread that
-    /// removes a batch. A stale value only makes the partition look more or less busy than it is.
+    /// removes a batch. A stale value only skews the sticky partitioner's choice and the check against
+    /// `store.max.bytes`.
     queued_bytes: AtomicU64,
     /// End offset of the last append from this queue, or -1 if there was none. Increased under `writer`.
     appended_end: AtomicI64,
@@ -204,7 +205,7 @@ impl PartitionQueue {
             let is_linger_zero = state.limits.linger.is_zero();
             let Some(pending) = &mut state.open_batch else { break };
             let builder = &mut pending.reservation.builder;
-            let batch = Arc::clone(&pending.batch); // first, because an atomic would wait for the stores below
+            let batch = Arc::clone(&pending.batch); // clone first: the atomic increment would wait for the stores below
             let pushed = builder.push_within(pending.len_max, timestamp, record.key, record.value, &record.headers);
             if let Some(size) = pushed {
                 let before = builder.len();

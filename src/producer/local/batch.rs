@@ -15,7 +15,7 @@ use crate::wait::{Waiter, Waiters};
 pub(in crate::producer) struct SentBatch {
     pub(in crate::producer) queue: Arc<PartitionQueue>,
     pub(in crate::producer) partition: Arc<Partition>,
-    /// The batch's sequence number within its queue.
+    /// The batch's index within its queue, in the order in which batches were opened.
     pub(in crate::producer) number: u64,
     pub(in crate::producer) acks: Acks,
     /// The time at which its first record was added.

@@ -25,7 +25,8 @@ pub(in crate::producer) type Callback = Box<dyn FnOnce(Result<RecordMetadata>) +
 #[derive(Debug, Default)]
 pub(in crate::producer) struct Callbacks {
     /// Number of callbacks that are queued or running. Increased under the lock of `pending`, and decreased after a
-    /// callback has run. Reading a stale value is equivalent to having called earlier.
+    /// callback has run. A thread that reads a stale 0 skips `run`, which is harmless because the thread that adds a
+    /// callback calls `run` itself.
     count: AtomicUsize,
     pending: Mutex<VecDeque<PendingCallback>>,
     /// Held by the thread that runs the callbacks.

@@ -47,7 +47,7 @@ pub(crate) struct MemoryWait<'a> {
 struct MemoryRequest {
     bytes: usize,
     /// Set under the pool's lock when the bytes have been reserved for this request. Cleared when the waiter takes
-    /// them.
+    /// them, or releases them on drop.
     granted: AtomicBool,
     waiter: Arc<Waiter>,
 }
@@ -250,8 +250,8 @@ impl MemoryWait<'_> {
         Some(Reservation::new(builder, self.request.bytes))
     }
 
-    /// Blocks until the request is granted, `deadline` passes, or the thread is [woken](BufferPool::wake_all) while
-    /// `is_cancelled` returns true.
+    /// Blocks until the request is granted, `deadline` passes, or `is_cancelled` returns true. `is_cancelled` is
+    /// checked before the first wait and after each [wake-up](BufferPool::wake_all).
     pub(super) fn block(&self, deadline: Option<Instant>, is_cancelled: impl Fn() -> bool) -> Option<Reservation> {
         loop {
             if is_cancelled() {

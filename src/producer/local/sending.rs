@@ -485,7 +485,7 @@ impl ProducerCore {
     }
 
     /// Writes all batches in `queues`, and syncs them as their durability requires. Returns whether they all completed
-    /// by `deadline`.
+    /// by `deadline`. The deadline does not limit the syncs.
     pub(in crate::producer) fn flush(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> Result<bool> {
         let started = self.engine.clock.instant();
         let all_completed = self.write_and_wait(queues, deadline);

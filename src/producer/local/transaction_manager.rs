@@ -181,8 +181,8 @@ impl TransactionManager {
         Ok(())
     }
 
-    /// Gets a new producer epoch, which aborts the open transaction. The old epoch may have been fenced by a timeout,
-    /// and the write of an expired batch may still be in flight.
+    /// Gets a new producer epoch, which aborts the open transaction. The old epoch cannot be reused: a timeout may have
+    /// fenced it, and the write of an expired batch may still be in flight.
     fn bump_epoch(&self, core: &ProducerCore) -> Result<()> {
         self.enter(TxnPhase::Aborting);
         self.init(core, Some(self.producer()))

@@ -87,7 +87,7 @@ impl CommitOffsets {
         exists.contains(&false)
     }
 
-    /// Returns the error that reports offsets that were [left out](CommitOffsets::leave_out_deleted).
+    /// Fails if any offsets were [left out](CommitOffsets::leave_out_deleted), with the error of the first one.
     pub(crate) fn check_complete(&self) -> Result<()> {
         self.left_out.clone().map_or(Ok(()), Err)
     }

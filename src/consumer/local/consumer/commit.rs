@@ -153,7 +153,7 @@ impl LocalConsumer {
                 committed => break committed,
             }
         };
-        self.report_commits(); // earlier commits are now durable too
+        self.report_commits(); // if this commit succeeded, the earlier ones are durable too
         committed?;
         self.callbacks.interceptors().on_commit(offsets.list());
         offsets.check_complete()

@@ -167,7 +167,7 @@ impl LocalConsumer {
             self.commits.mark_moved();
         }
         if resolved.has_new {
-            self.commits.make_due(self.context.now()); // a reopened broker would not know that the partitions were new
+            self.commits.make_due(self.context.now()); // commit now: a reopened broker would not know that they were new partitions
         }
         if let Some(error) = resolved.failure {
             self.fetcher.defer_error(error);
