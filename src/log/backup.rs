@@ -4,8 +4,9 @@
 //!
 //! - A log writes only to the file of its active segment. The last segment of a backup would be its active one, so it
 //!   is always copied and never linked.
-//! - Recovery truncates a segment file in place only at or after the recovery point. Linked segments lie below the
-//!   recovery point of a durable checkpoint, where damage is reported and not truncated.
+//! - Recovery normally truncates a segment file in place only at or after the recovery point. Linked segments lie below
+//!   the recovery point of a durable checkpoint, where damage is reported and not truncated. If `on.corruption` allows
+//!   truncating there, recovery truncates a copy, unless the disk has no space for one.
 //! - An explicit repair truncates a copy and renames it over the segment, which leaves the linked file unchanged.
 //! - Retention and recovery only unlink and rename these files, so the other link keeps the data.
 //!

@@ -6,7 +6,7 @@ use crate::types::Offset;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogCounts {
     pub(crate) segments: usize,
-    /// Number of segments that are memory-mapped, including the active one.
+    /// Number of segments that are open for reading, through a memory map or a descriptor. Includes the active one.
     pub(crate) mapped: usize,
     /// Bytes of record batches.
     pub(crate) bytes: u64,

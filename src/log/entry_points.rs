@@ -17,7 +17,7 @@ use crate::types::{Offset, Timestamp};
 impl Log {
     /// Blocks until every record below `target` is durable.
     ///
-    /// See [`Syncing::sync_to`](super::flush::group_commit::Syncing::sync_to) for the errors.
+    /// See [`GroupCommit::sync_to`](super::flush::group_commit::GroupCommit::sync_to) for the errors.
     #[inline]
     pub(crate) fn sync_to(&self, target: Offset) -> Result<()> {
         self.group_commit.sync_to(self, target)
@@ -25,7 +25,7 @@ impl Log {
 
     /// Joins or leads a group commit, and waits for its fsync.
     ///
-    /// See [`Syncing::commit_group`](super::flush::group_commit::Syncing::commit_group).
+    /// See [`GroupCommit::commit_group`](super::flush::group_commit::GroupCommit::commit_group).
     #[inline]
     pub(crate) fn commit_group(
         &self,

@@ -1,13 +1,14 @@
 //! The order in which the locks of a log must be taken.
 //!
-//! A thread that holds a lock never takes an earlier one, which rules out deadlocks. With debug assertions, as in all
-//! tests, every acquisition is checked against the locks that the thread already holds.
+//! A thread that holds a ranked lock never waits for an earlier one, which rules out deadlocks among them. With debug
+//! assertions, as in all tests, every acquisition is checked against the ranked locks that the thread already holds.
+//! Plain mutexes, such as those of a segment's files and of the open transactions, have no rank and are not checked.
 
 use std::ops::{Deref, DerefMut};
 
 use crate::sync::{Mutex, MutexGuard};
 
-/// The locks of a log, in acquisition order. A thread holds the locks of only one log at a time.
+/// The ranked locks of a log, in acquisition order. A thread holds the locks of only one log at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LockRank {
     /// Held for the duration of a compaction run.
@@ -49,7 +50,7 @@ impl<T> RankedMutex<T> {
     }
 }
 
-/// The guard of an [`RankedMutex`] lock, which releases it on drop.
+/// The guard of a [`RankedMutex`], which releases the lock on drop.
 #[derive(Debug)]
 pub(super) struct RankedGuard<'a, T> {
     content: MutexGuard<'a, T>,

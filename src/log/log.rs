@@ -26,7 +26,7 @@ use crate::sync::{Arc, ArcSwap, Mutex, OnceLock};
 use crate::sys::{Disk, OpenFiles, Reserve, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
-/// The log of one partition. One thread at a time appends to it, and any number read it without a lock.
+/// The log of one partition. One thread at a time appends to it, and any number read it without the writer lock.
 ///
 /// Each component owns its part of the state. An operation that involves several of them, such as a roll, is
 /// implemented by the component that starts it. Locks are taken in the order of [`lock_order`](super::lock_order).
@@ -117,7 +117,8 @@ pub(super) struct DamagedRange {
 }
 
 impl Log {
-    /// Creates a log from recovered segments, which are intact and durable except for the damaged ranges in `start`.
+    /// Creates a log from recovered segments. They are treated as intact and durable, except for the damaged ranges in
+    /// `start`. After a process kill, the caller must still register the unverified tail.
     pub(super) fn new(
         context: LogContext,
         sealed: Vec<Arc<Segment>>,

@@ -27,7 +27,8 @@
 //!
 //! - Log start offset <= last stable offset <= high watermark <= log end offset, and durable offset <= log end offset.
 //! - Only records below the high watermark are visible. The high watermark depends on the topic's durability: it is the
-//!   log end offset with `os` and `interval`, and the durable offset with `fsync`.
+//!   log end offset with `os` and `interval`, and the durable offset with `fsync`. Records that were visible before a
+//!   change to `fsync` stay visible, even if they are not durable yet.
 //! - The segment list is immutable and is replaced as a whole. Segments are sorted by base offset and do not overlap.
 //! - After a failed sync, or a write that could not be undone, the log rejects all appends. It stays readable.
 //!
@@ -35,7 +36,8 @@
 //!
 //! [`Log::append`] takes the writer lock, assigns offsets, writes the batch and publishes it. The write is a `pwrite`,
 //! except that with durability `os` small batches may be copied into a memory map of the segment without a system call.
-//! [`Log::sync_to`] makes appends durable, with one fsync for all waiting threads. [`Log::fetch`] takes no lock.
+//! [`Log::sync_to`] makes appends durable, with one fsync for all waiting threads. [`Log::fetch`] normally takes no
+//! lock.
 //!
 //! # After a crash
 //!

@@ -9,7 +9,8 @@ use crate::types::Offset;
 /// The current segment list of a log, and the bounds on what can be read from it. Readers take no lock.
 #[derive(Debug)]
 pub(super) struct ReaderView {
-    /// The segment list, loaded once per fetch. A stale one only hides the newest segment.
+    /// The segment list, loaded once per fetch. A stale one lacks the newest segments, and may contain deleted or
+    /// replaced ones. A fetch that cannot open such a segment retries with the current list.
     segments: ArcSwap<SegmentList>,
     /// The first offset that clients may read. Raised after it has been written to the checkpoint. A stale value lets a
     /// reader see records that are being deleted.

@@ -1,7 +1,8 @@
 //! The settings of a log, which can change while it is in use.
 //!
-//! They are replaced under the writer lock, so an append sees one consistent version. A segment keeps the capacity and
-//! index interval that it was created with, but a smaller `segment.bytes` takes effect immediately.
+//! They are replaced under the writer lock, so they cannot change while an append holds it. Only the timestamp type is
+//! read before an append takes the lock. A segment keeps the capacity and index interval that it was created with, but
+//! a smaller `segment.bytes` takes effect immediately.
 
 use super::log::{Log, LogContext};
 use super::retention::usage::DiskUsage;

@@ -14,8 +14,9 @@ pub(crate) struct SegmentEnd {
     pub(crate) file_pos: FilePos,
 }
 
-/// An [`SegmentEnd`] packed into one atomic word, so that offset and position are always read together. The high half holds
-/// the offset relative to the segment's base, and the low half the position. Both only increase, so the word does too.
+/// A [`SegmentEnd`] packed into one atomic word, so that offset and position are always read together. The high half
+/// holds the offset relative to the segment's base, and the low half the position. Both only increase, so the word does
+/// too.
 #[derive(Debug)]
 pub(super) struct AtomicSegmentEnd(AtomicU64);
 

@@ -1,7 +1,8 @@
 //! The index files of an active segment.
 //!
-//! New entries are appended to them periodically, so that the [header scan](super::skim()) after a process kill can
-//! start near the end of the segment. The last entry of each file is verified against the batches before it is used.
+//! New entries are appended to them periodically, so that the [header scan](super::scan_headers()) after a process kill
+//! can start near the end of the segment. The last entry of each file is verified against the batches before it is
+//! used.
 
 use std::io;
 use std::path::Path;

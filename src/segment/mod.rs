@@ -18,10 +18,10 @@
 //!
 //! # Writing and reading
 //!
-//! A single writer appends complete batches and then publishes the new end. Readers need no lock: they load the end
-//! once, look up a position in the index, and take a slice. An active segment keeps its index entries in memory, and
-//! writes them to the index files periodically and when it is sealed. A sealed segment is mapped on its first read, and
-//! unmapped when other segments were used more recently.
+//! A single writer appends complete batches and then publishes the new end. Readers of an open segment need no lock:
+//! they load the end once, look up a position in the index, and take a slice. An active segment keeps its index entries
+//! in memory, and writes them to the index files periodically and when it is sealed. A sealed segment is mapped on its
+//! first read, and unmapped when other segments were used more recently.
 //!
 //! With `read.mode=pread`, segments are opened and closed instead of mapped, and headers are read through a small
 //! buffer. A device error is then an I/O error, which is neither treated as corruption nor raises a signal.

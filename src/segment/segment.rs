@@ -16,8 +16,8 @@ use crate::sys::{
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
-/// A `.log` file with its indexes. One writer appends to the active segment, and readers access all segments without a
-/// lock.
+/// A `.log` file with its indexes. One writer appends to the active segment. Readers take a lock only to open a
+/// segment, load its indexes or get its largest timestamp.
 ///
 /// Files are opened and mapped on demand. A segment keeps its writer state until it is [sealed](Segment::seal). When
 /// too many segments are open, the least recently used ones are closed, and reopened on their next use.
@@ -36,8 +36,8 @@ pub(crate) struct Segment {
     /// Whether the segment was read since the last eviction attempt.
     used: AtomicBool,
     pub(super) files: Mutex<SegmentFiles>,
-    /// Whether the `.log` file still has the `.swap` suffix of a [replacement segment](super::Replacement). Changed
-    /// together with the file name, under the `files` lock.
+    /// Whether the `.log` file still has the `.swap` suffix of a [replacement segment](super::ReplacementSegment).
+    /// Changed together with the file name, under the `files` lock.
     pub(super) is_swap: AtomicBool,
     /// Whether the directory entry of the `.log` file is known to be durable. Set by [`sync`](Segment::sync); a stale
     /// `false` costs one extra sync.
@@ -47,8 +47,7 @@ pub(crate) struct Segment {
 /// The state of a segment's files.
 #[derive(Debug, Default)]
 pub(super) struct SegmentFiles {
-    /// The writer state of an unsealed segment. `None` means that the content is durable and the index files match the
-    /// indexes.
+    /// The writer state of an unsealed segment. `None` means that this process has no unsynced writes to the file.
     active: Option<Arc<ActiveFile>>,
     /// Whether another process may be appending. The map then has spare capacity and is never evicted.
     pub(super) followed: bool,
@@ -92,7 +91,7 @@ pub(crate) struct SegmentWriter {
     first_timestamp: Option<Timestamp>,
     /// Whether the file must be preallocated before the next append.
     needs_preallocation: bool,
-    /// The writable map for small batches. Used only if that is safe and batches need not be synced individually.
+    /// The writable map for small batches. Used only with durability `os`, and if the file system supports it.
     write_map: Option<WriteMap>,
     /// How much of the indexes has been written to the index files.
     index_files: IndexFiles,
@@ -168,8 +167,9 @@ impl Segment {
         Ok((segment, writer))
     }
 
-    /// Creates a sealed segment whose `.log` file holds complete, durable batches up to `end`. Does not open any file
-    /// yet.
+    /// Creates a sealed segment whose `.log` file holds complete batches up to `end`. Does not open any file yet.
+    /// [`sync`](Segment::sync) does nothing for a sealed segment, so the batches must be durable, or the caller must
+    /// make them durable by other means.
     pub(crate) fn open(context: SegmentContext, end: SegmentEnd) -> Self {
         Segment {
             written: AtomicSegmentEnd::new(context.base, end).into(),
@@ -428,7 +428,8 @@ impl Segment {
         }
     }
 
-    /// Makes all batches written so far durable, including the file's directory entry, and returns their end.
+    /// Makes all batches written so far durable, including the file's directory entry, and returns their end. Does not
+    /// sync a segment that is sealed or removed.
     pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<SegmentEnd> {
         let end = self.written();
         let written = self.files.lock().active.clone();
@@ -546,7 +547,8 @@ impl Segment {
         self.files.lock().removed
     }
 
-    /// Returns whether the content is durable and the index files match the indexes.
+    /// Returns whether the segment has no writer state, and thus no unsynced writes of this process. What a killed
+    /// process wrote may still be only in the page cache.
     pub(crate) fn is_sealed(&self) -> bool {
         self.files.lock().active.is_none()
     }

@@ -1,8 +1,8 @@
 //! Validation of a time index against the batch headers of its segment.
 //!
-//! An entry claims that no earlier batch has a timestamp as large as its own. An index that has lost entries still looks well
-//! formed, but lookups then skip records and retention underestimates the age limit. Entries can only be missing where the offset
-//! index has entries and the time index has none, so those spans are the ones to read.
+//! An entry claims that no earlier batch has a timestamp as large as its own. An index that has lost entries still
+//! looks well formed, but lookups then skip records, and retention can delete the segment too early. Entries can only
+//! be missing where the offset index has entries and the time index has none, so only those spans are read.
 
 use std::cmp::Reverse;
 use std::io;

@@ -89,8 +89,8 @@ impl RecordFilter {
         self.retained_offsets.get(self.retained_cursor).is_some_and(|survivor| *survivor <= last)
     }
 
-    /// Returns whether no later record has the same key. `next_ordinal` is the record's ordinal, which is used only with
-    /// spilled keys.
+    /// Returns whether no later record has the same key. `ordinal` is the record's number in the log, which is used
+    /// only with spilled keys.
     fn is_latest(&mut self, record: &Record<'_>, next_ordinal: u32) -> bool {
         let Some(key) = record.key() else { return false }; // records without a key are dropped
         if let Some(superseded) = &self.key_scan.superseded {

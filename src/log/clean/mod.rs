@@ -28,9 +28,9 @@
 //!
 //! # Concurrency
 //!
-//! A log has one run at a time, which does not block appends or fetches. The run is cancelled if retention or topic
-//! deletion removes its segments. Closing the log waits for the run to stop, which happens at the next batch. A slice
-//! of a replaced segment stays readable.
+//! A log has one run at a time. It does not hold the writer lock while it scans or copies segments, so appends and
+//! fetches continue. The run is cancelled if retention or topic deletion removes its segments. Closing the log waits
+//! for the run to stop, which happens at the next batch. A slice of a replaced segment stays readable.
 
 mod cleanable;
 mod cleaner;

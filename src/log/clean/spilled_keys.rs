@@ -98,7 +98,7 @@ impl SpilledKeys {
         Some(first)
     }
 
-    /// Adds the key of the record with ordinal `assign_ordinals`. Records must be added in log order.
+    /// Adds the key of the record with the given ordinal. Records must be added in log order.
     pub(super) fn put(&mut self, key: &[u8], assign_ordinals: u32) -> io::Result<()> {
         let hash = self.hasher.hash(key);
         let bucket = hash.bucket(self.pending.len());

@@ -13,7 +13,7 @@ pub(in crate::log) struct CleanerState {
     /// All offsets below this one have been compacted. Set by the cleaner after it has replaced the last segment of a
     /// run.
     offset: AtomicI64,
-    /// Whether compaction must stop. Set once, when the log is closed or abandoned.
+    /// Whether compaction must stop. Set when the log is about to be closed or abandoned, and never cleared.
     stopped: AtomicBool,
     /// Held for the duration of a compaction run.
     busy: RankedMutex<()>,
@@ -63,9 +63,9 @@ impl CleanerState {
         self.stopped.store(true, Ordering::Release);
     }
 
-    /// Like [`request_stop`](Cleaning::request_stop), but also waits for the current run to stop. Does not wait if the calling
-    /// thread is the cleaner itself, which happens when a waker that runs during throttling drops the last handle of
-    /// the broker.
+    /// Like [`request_stop`](CleanerState::request_stop), but also waits for the current run to stop. Does not wait if
+    /// the calling thread is the cleaner itself, which happens when a waker that runs during throttling drops the last
+    /// handle of the broker.
     pub(in crate::log) fn stop(&self) {
         self.request_stop();
         let busy = self.busy.try_lock();

@@ -176,7 +176,7 @@ pub(in crate::log) fn complete_swaps(log: &Log) -> Result<()> {
             }
         }
         disk.sync_dir(dir, SyncPoint::ReplacementStep)?;
-        // Sync after each rename, because recovery treats everything between one `.swap` file and the next as replaced.
+        // Sync after each rename, so that a power cut cannot keep a later rename and undo an earlier one.
         swapped.iter().try_for_each(|segment| {
             segment.finish_swap()?;
             disk.sync_dir(dir, SyncPoint::ReplacementStep)

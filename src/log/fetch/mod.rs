@@ -12,7 +12,7 @@
 //!
 //! # Invariants
 //!
-//! - A fetch works on one immutable [`View`](super::view::View) of the segments. If this process owns the log, it never
+//! - A fetch works on one immutable [`SegmentList`](super::view::SegmentList). If this process owns the log, it never
 //!   takes the writer lock.
 //! - A fetch returns only whole batches below the high watermark.
 //! - A slice stays readable after retention or compaction has deleted its segment.

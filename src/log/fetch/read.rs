@@ -207,9 +207,13 @@ impl Fetched {
 const SCAN_BYTES: usize = 1 << 20;
 
 impl Log {
-    /// Reads whole batches from `offset` on, within `budget`. Takes no lock, and makes system calls only to open a
-    /// segment or to read an unmapped one. An offset between the high watermark and the log end offset returns no
-    /// batches.
+    /// Reads whole batches from `offset` on, within `budget`. An offset between the high watermark and the log end
+    /// offset returns no batches.
+    ///
+    /// Takes a lock only to open a segment, to load its indexes, or while a transaction is open; in the last case it
+    /// can wait for the write of a transactional batch. Makes system calls only to open a segment or to read an
+    /// unmapped one. If another process writes the log, every fetch also locks the follower state and lists the
+    /// directory.
     ///
     /// Continues across segments until the budget is used up. The log start offset and the high watermark are each
     /// loaded once.

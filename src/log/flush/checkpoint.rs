@@ -25,15 +25,17 @@
 //! gaps, and nothing has been compacted locally.
 //!
 //! Numbers have 20 digits, so that every checkpoint has the same length. It is written to a temporary file and renamed,
-//! after the data that it covers has been synced. It may lag behind the log, but is never ahead of it. Every log has a
-//! checkpoint from its creation, so a crash cannot explain a missing or damaged one. In that case the next open scans
-//! the whole log, and removes nothing on the basis of an assumed order of writes.
+//! or overwritten in place on a full disk, after the data that it covers has been synced. It may lag behind the log,
+//! but is never ahead of it. Every log has a checkpoint from its creation, so a crash cannot explain a missing one, and
+//! can damage one only during such an overwrite. In either case the next open scans the whole log, and removes nothing
+//! on the basis of an assumed order of writes.
 //!
 //! # The second copy
 //!
 //! The segments do not show which records were deleted, so `thalweg-checkpoint.copy` duplicates the checkpoint. It is
 //! written in place after the primary file, so a power cut tears at most one of the two. It is synced only if the log
-//! start offset has changed, because an older copy suffices for the other values.
+//! start offset or the owner has changed, or the recovery point has decreased. An older copy suffices in all other
+//! cases.
 //!
 //! A valid primary file takes precedence. If the primary is damaged, the copy supplies the log start offset and the
 //! recovery point. If the primary is missing, it supplies only the log start offset. File positions in the copy may be
@@ -131,7 +133,7 @@ impl Checkpoint {
         });
         let (text, stored) = texts.find(|(text, _)| text.len() as u64 == len).ok_or(io::ErrorKind::StorageFull)?;
         if let Ok(copy) = disk.open(&dir.join(CHECKPOINT_COPY), OpenMode::Write) {
-            copy.sync(SyncPoint::CheckpointInPlace)?; // the copy may be half written too
+            copy.sync(SyncPoint::CheckpointInPlace)?; // the copy must be durable before the primary file is overwritten
         }
         disk.sync_dir(dir, SyncPoint::CheckpointName)?; // both files may have just been created or renamed
         file.write_at(text.as_bytes(), 0)?;
@@ -318,9 +320,9 @@ impl StoredCheckpoint {
 
     /// Returns whether this checkpoint, which has no owner, must yield to a second copy with a different log start.
     ///
-    /// The copy is durable before a deletion returns and before any segment is removed. So a higher log start offset in
-    /// the primary file comes from an unfinished deletion or from another partition, unless the segments confirm it. A
-    /// lower one is never correct.
+    /// Unless writing it fails, the copy is durable before a deletion returns and before any segment is removed. So a
+    /// higher log start offset in the primary file comes from an unfinished deletion or from another partition, unless
+    /// the segments confirm it. A lower one is never correct.
     fn is_disputed_by(&self, copy: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         let log_start = self.checkpoint.log_start;
         if log_start <= copy.log_start {

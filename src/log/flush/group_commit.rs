@@ -312,7 +312,7 @@ impl Drop for SyncLeader<'_> {
             ));
             let _ = self.group.released.set(());
         }
-        let members = self.group.members.load(Ordering::Relaxed); // earlier members wake any that join now
+        let members = self.group.members.load(Ordering::Relaxed); // earlier members wake those that join later
         let released = self.previous.as_ref().is_some_and(|previous| previous.released.set(()).is_ok());
         if !released || members <= MEMBERS_PER_SLOT {
             self.group.wake_members();

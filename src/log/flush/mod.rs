@@ -12,7 +12,8 @@
 //!
 //! - The durable offset advances only after an fsync has succeeded, or to a new log start offset.
 //! - The recovery point in memory advances only after the checkpoint that contains it has been written.
-//! - A failed fsync is never retried, because the kernel may have dropped the dirty pages. The log rejects all further appends.
+//! - A failed commit or sealing fsync is never retried, because the kernel may have dropped the dirty pages. The log
+//!   rejects all further appends.
 //!
 //! # After a crash
 //!

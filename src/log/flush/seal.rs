@@ -107,7 +107,7 @@ impl Checkpointer {
     /// The errors of [`seal_rolled`](Log::seal_rolled).
     pub(in crate::log) fn checkpoint(&self, log: &Log) -> Result<()> {
         if log.is_verifying_tail() {
-            return Ok(()); // the thread that verifies the tail writes a checkpoint afterwards
+            return Ok(()); // do not wait for that; the background verification calls this again when it is done
         }
         let active = log.view.load().active().clone();
         let bytes_since_checkpoint = {

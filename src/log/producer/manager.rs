@@ -14,7 +14,8 @@
 //! # Invariants
 //!
 //! - A snapshot is only a hint, and is not synced. A torn one has a wrong checksum, and is replaced by an older one and
-//!   a longer replay, at worst of the whole log.
+//!   a longer replay, at worst of the whole log. The replay cannot restore state from batches that retention has
+//!   deleted.
 //! - An open log has no snapshot above its log end offset, because later appends would not match it. Such a snapshot is
 //!   durably deleted before the first append.
 //! - After a clean close, a log without a snapshot has no producers. A snapshot's file name is synced with the
@@ -383,7 +384,8 @@ pub(in crate::log) fn write_snapshot(log: &Log, scope: SealScope) {
     let path = log.context.dir.join(snapshot_name(offset));
     let disk = &log.context.disk;
     let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
-    let written = log.context.reserve.with_half_io(write); // the batches that it covers may be deleted next
+    // The write may use the reserve, because the batches that the snapshot covers may be deleted next.
+    let written = log.context.reserve.with_half_io(write);
     if let Err(error) = written {
         tracing::warn!("{}: cannot write the producer snapshot at offset {offset}: {error}", log.partition());
         let _ = disk.remove_file(&path);

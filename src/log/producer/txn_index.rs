@@ -5,9 +5,9 @@
 //! i16 version 0  i64 producer id  i64 first offset  i64 offset of the marker  i64 last stable offset after the marker
 //! ```
 //!
-//! thalweg's own readers [do not use it](super::aborted_txns). An entry is durable before its marker is written. If a
-//! crash loses the marker, the next open removes the entry, and writes both again if any records of the transaction
-//! have survived.
+//! thalweg's own readers [do not use it](super::aborted_txns). An entry is synced before its marker is written, but the
+//! marker is written even if that fails. If a crash loses the marker, the next open removes the entry, and writes both
+//! again if any records of the transaction have survived.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -27,9 +27,10 @@ pub(crate) enum DamageLocation {
     AfterRecoveryPoint,
     /// Below the recovery point, where the data was durable.
     BelowRecoveryPoint,
-    /// In the last segment of a log without a checkpoint.
+    /// In the last segment of a log that has no checkpoint. With an imported checkpoint or only the second copy: in the
+    /// last segment, at or after the recovery point.
     ImportedEnd,
-    /// In any segment but the last of a log without a checkpoint.
+    /// Like `ImportedEnd`, but in any segment except the last.
     ImportedMiddle,
     /// Below the log start offset, which readers never access.
     BelowStart,

@@ -20,14 +20,15 @@
 //! is trimmed before the first append, and before the recovery point moves past the segment. Below the recovery point,
 //! a file therefore ends where its batches end.
 //!
-//! With `on.corruption=fail`, nothing is changed. The log opens for reading, but all appends return the error, and so
-//! do fetches between the damage and the next segment. `truncate` ends the log at the damage, and `quarantine` also
-//! keeps the removed bytes. Data below the recovery point is not scanned, except for the segment that contains it if
-//! the checkpoint has no file position. Damage there is detected when it is read, and affects no other offset.
+//! With `on.corruption=fail`, damage below the recovery point changes no file. The log opens for reading, but all
+//! appends return the error, and so do fetches between the damage and the next segment. `truncate` ends the log at the
+//! damage, and `quarantine` also keeps the removed bytes. Data below the recovery point is not scanned, except for the
+//! segment that contains it if the checkpoint has no file position. Damage there is detected when it is read, and
+//! affects no other offset.
 //!
 //! The order of syncs makes it safe to remove the segments after a truncation: nothing in a new segment is declared
-//! durable until a checkpoint has its recovery point at that segment's base offset (see
-//! [`group_commit`](crate::log::flush::group_commit)).
+//! durable until all earlier segments are durable and, unless disk space or file descriptors have run out, a checkpoint
+//! has its recovery point at that segment's base offset (see [`group_commit`](crate::log::flush::group_commit)).
 //!
 //! A log without a checkpoint has been imported. It is scanned completely, and may have offset gaps anywhere. Damage in
 //! its last segment is treated as being after the recovery point, and damage elsewhere as being below it, unless the

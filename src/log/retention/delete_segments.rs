@@ -56,8 +56,10 @@ pub(in crate::log) struct Retention {
     /// Held while segments are deleted or replaced. Contains whether the log is closed, after which another log may own
     /// the directory.
     removing: RankedMutex<bool>,
-    /// The offset below which all share groups have durably finished every record. It is updated from the state of the
-    /// share groups. A stale value only retains a segment for longer.
+    /// The offset below which all share groups have durably finished every record. It is raised from the state of the
+    /// share groups, and lowered when a group starts or is reset. A stale lower value only retains a segment for
+    /// longer. A deletion that has already loaded a higher value is not stopped, as if it had run before the group
+    /// started.
     share_finished_below: AtomicI64,
     /// The number of times that a share group has started or been reset. A change invalidates any earlier inspection of the groups.
     share_rewinds: AtomicU64,
@@ -132,7 +134,8 @@ impl Retention {
     ///
     /// Follows Kafka's `UnifiedLog.deleteOldSegments`. It deletes by log start offset, then by size, then by age, each
     /// from the oldest segment up to the first that does not qualify, and never above the high watermark. The active
-    /// segment is rolled and deleted like any other, even for the log start offset.
+    /// segment is rolled and deleted like any other. Unlike in Kafka, that also applies if it lies below the log start
+    /// offset.
     pub(in crate::log) fn enforce_retention(
         &self,
         log: &Log,
@@ -327,7 +330,7 @@ fn roll_if_below(log: &Log, to: Offset) -> Result<bool> {
 /// Removes the segments that lie entirely below the log start offset from the segment list, and deletes their files,
 /// oldest first.
 fn remove_below_start(log: &Log, now: Timestamp) -> Result<RetentionStats> {
-    complete_swaps(log)?; // in case a compaction run could not
+    complete_swaps(log)?; // finishes any segment replacement that a compaction run left incomplete
     let sealing = log.checkpointer.lock_sealing(); // so that no indexes are written for deleted segments
     let (deleted, needs_snapshot, first_base) = {
         let mut writer = log.writer.lock(); // required to replace the segment list

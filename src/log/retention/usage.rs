@@ -16,8 +16,8 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 /// producer checks the total or waits on it.
 #[derive(Debug, Default)]
 pub(crate) struct DiskUsage {
-    /// Bytes of record batches in all logs. Each log updates it under its writer lock, so it equals the sum of their
-    /// sizes. It publishes no other data, and a stale value only admits or rejects one record too many.
+    /// Bytes of record batches in all logs. Each log updates it whenever its size changes. It publishes no other data,
+    /// and a stale value only admits or rejects a record near the limit wrongly.
     bytes: CachePadded<AtomicU64>,
     /// Total bytes appended. A change indicates that there may be more space to reclaim.
     appended: CachePadded<AtomicU64>,
@@ -115,7 +115,7 @@ impl DiskUsage {
 
     /// Wakes all threads that wait for space, so that they check again.
     pub(crate) fn wake_all(&self) {
-        drop(self.waiting.lock()); // a thread that has already checked is now waiting
+        drop(self.waiting.lock()); // any thread that has already checked `bytes` is now waiting on `freed`
         self.freed.notify_all();
     }
 

@@ -1,8 +1,8 @@
 //! The fast path of an append: a small batch is copied into a memory map of the segment, without a system call.
 //!
 //! It is used only with durability `os`. The settings, the age and the capacity of the segment are checked once, when
-//! the [write map](crate::sys::Window) is opened, instead of for each append. The map is closed by a roll, by a change
-//! of settings, by closing the log, and after a period without use.
+//! the [write map](crate::sys::WriteMap) is opened, instead of for each append. The map is closed by a roll, by a
+//! change of settings, by closing the log, and after a period without use.
 
 use super::{AppendInfo, LogWriter};
 use crate::log::Log;
@@ -39,7 +39,7 @@ impl Log {
     pub(crate) fn try_append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
         let mut writer = self.writer.try_lock()?;
         if writer.mapped.uses_log_append_time {
-            return None; // the caller could not be given the append time
+            return None; // `try_append_mapped` returns only the offset, and not the append time
         }
         self.copy_into_map(&mut writer, batch, now)?.ok()
     }
@@ -129,7 +129,7 @@ impl Log {
         if self.is_large_for_queue(writer.end().file_pos) {
             return; // the next batch takes the regular path, which rolls
         }
-        self.grow_workspace(usize::MAX); // mapped appends do not grow it
+        self.grow_workspace(usize::MAX); // mapped appends do not grow the queue's workspace, so do it now
         // Refilling the reserve takes priority over allocating a write map.
         let may_map = config.get_durability() == Durability::Os
             && !writer.must_roll
