@@ -48,7 +48,7 @@ use crate::wait::{Deadlines, Timer};
 pub struct Broker {
     engine: Arc<Engine>,
     recovery: RecoveryReport,
-    /// `None` after shutdown. Calls that use the directory hold the read lock, so shutdown waits for them.
+    /// `None` after shutdown. A backup holds the read lock while it runs, so shutdown waits for it.
     open: RwLock<Option<BrokerResources>>,
 }
 
@@ -71,7 +71,8 @@ impl Broker {
     /// - [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory) if it contains something else.
     /// - [`Io`](crate::ErrorKind::Io) if this user lacks write permission for a file that the broker appends to.
     ///
-    /// The directory is unchanged in these three cases. Other errors of the operating system are also reported as `Io`.
+    /// In these three cases, the directory is unchanged apart from its lock file. Other errors of the operating system
+    /// are also reported as `Io`.
     pub fn open(directory: impl AsRef<Path>) -> Result<Self> {
         Broker::open_with(directory, BrokerConfig::new())
     }
@@ -346,8 +347,9 @@ impl Broker {
         &self.engine
     }
 
-    /// Syncs all data, marks the directory as cleanly closed, and unlocks it. All topics are synced, regardless of their
-    /// settings.
+    /// Syncs all data, marks the directory as cleanly closed, and unlocks it. All topics are synced, regardless of
+    /// their settings. The directory is not marked if the [recovery report](Broker::recovery) has a failed or corrupt
+    /// partition, so that the next open runs recovery again.
     ///
     /// Close [consumers](crate::Consumer::close) first. The broker does not know which records an open consumer has processed, so
     /// it commits nothing for it. Records read since its last commit are delivered again. The broker logs how many open consumers
@@ -363,8 +365,9 @@ impl Broker {
 
     /// Closes a shared broker like [`close`](Broker::close), without taking ownership of it.
     ///
-    /// Use it when others also hold the broker, such as the handlers of a web service. The first call closes the broker.
-    /// Concurrent and later calls return immediately.
+    /// Use it when others also hold the broker, such as the handlers of a web service. The first call closes the
+    /// broker. Concurrent and later calls return `Ok` without waiting for it, so only the first call's result shows
+    /// that the data is durable.
     ///
     /// Afterwards, the fallible calls of the broker, its producers and its consumers fail with [`Closed`](ErrorKind::Closed). The
     /// following still work:
@@ -385,9 +388,9 @@ impl Broker {
     /// # let dir = tempfile::tempdir().unwrap();
     /// # let dir = dir.path();
     /// let broker = Arc::new(thalweg::Broker::open(dir)?);
-    /// let of_a_handler = Arc::clone(&broker);
+    /// let handler = Arc::clone(&broker);
     /// broker.shutdown()?;
-    /// assert!(of_a_handler.delete_topic("orders").is_err());
+    /// assert!(handler.delete_topic("orders").is_err());
     /// thalweg::Broker::open(dir)?.close()
     /// # }
     /// ```

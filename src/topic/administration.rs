@@ -10,9 +10,11 @@
 //! | add partitions | create their directories | write the file with the new count | clients see them |
 //! | delete | | write the file with state `deleting` | rename the directories (or remove them if that is impossible), delete committed offsets, remove the file, remove the directories |
 //!
-//! Changes are serialized. If a step before the commit point fails, the change is rolled back. If the rollback also
-//! fails, the next attempt or the next open completes it. A step that fails after the commit point is retried by the
-//! next open.
+//! These changes are serialized by the admin lock, which [on-demand creation](Topics::get_or_create_on_demand) does not
+//! take. If a step before the commit point fails, the change is rolled back. If the rollback also fails, the next
+//! attempt or the next open completes it. If writing the topic file at the commit point fails and cannot be undone, the
+//! next open finds either the old or the new state. A step that fails after the commit point is retried by the next
+//! open.
 
 use std::collections::BTreeSet;
 
@@ -135,7 +137,8 @@ impl Topics {
     /// may be called repeatedly for the same topic.
     ///
     /// After an error, the topic is either unchanged, or deleted with some files or state left. In the second case, its
-    /// name stays reserved until another call or the next open completes the deletion.
+    /// name stays reserved until another call or the next open completes the deletion. If the topic file can be neither
+    /// written nor restored, the outcome is unknown, and the topic's partitions reject appends.
     pub(crate) fn delete(&self, name: &str, id: Option<Uuid>, delete_state: impl Fn(&str) -> Result<()>) -> Result<()> {
         let mut admin = self.lock_admin()?;
         if id.is_some() && id != Some(self.get(name)?.id()) {

@@ -33,10 +33,10 @@ pub(crate) struct Topics {
     /// The errors of topics whose topic file could not be read. These topics cannot be used, and their names cannot be
     /// reused.
     pub(super) unreadable: HashMap<String, Error>,
-    /// Held while a topic is created, altered or deleted, and during a backup.
+    /// Held while a topic is created, altered or deleted, and during a backup. On-demand creation does not take it.
     pub(super) admin: Mutex<TopicAdminState>,
-    /// Held while a partition is materialized on demand. It is separate from `admin`, which can be held for a long
-    /// time. If both are needed, `admin` is locked first.
+    /// Held while a topic or a partition is created on demand, and while a topic is altered. It is separate from
+    /// `admin`, which can be held for a long time. If both are needed, `admin` is locked first.
     pub(super) materialization: Mutex<MaterializationState>,
     /// The number of changes to `by_name`, incremented after each. A stale value is equivalent to reading just before
     /// the change.
@@ -161,7 +161,7 @@ impl Topics {
     }
 
     /// Inserts or replaces the topic with this name, or removes it if `topic` is `None`. Then increments the version
-    /// and wakes the waiters.
+    /// and wakes the waiters. Callers hold `admin` or `materialization`, so the wakers run under that lock.
     pub(super) fn publish(&self, name: &str, topic: Option<&Arc<Topic>>) {
         let previous = match topic {
             Some(topic) => self.by_name.write().insert(Arc::clone(topic)),

@@ -4,8 +4,8 @@
 //! - [`Completion`] is the protocol for waiting on a result, as a blocking call or as a [`CompletionFuture`].
 //! - [`Timer`] runs background tasks when they are due. [`Deadlines`] uses it to wake tasks that have a timeout.
 //!
-//! The module stores nothing on disk. No lock is held while a waker or a callback runs, because that is application code and may
-//! call back into the crate.
+//! The module stores nothing on disk. It holds none of its own locks while a waker or a callback runs, because that is
+//! application code and may call back into the crate. Callers are responsible for their own locks.
 
 mod completion;
 mod deadlines;

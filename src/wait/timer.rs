@@ -44,7 +44,7 @@ type TaskId = usize;
 /// The minimum value of `prune_at`.
 const PRUNE_MIN: usize = 64;
 
-/// The delay before a task runs again after it panicked, and therefore returned no due time.
+/// The delay before a task that panicked runs again. Such a task has not returned its next due time.
 const RETRY_AFTER_PANIC: Duration = Duration::from_secs(1);
 
 impl std::fmt::Debug for Timer {
@@ -127,7 +127,8 @@ impl Timer {
         self.state.lock().has_thread
     }
 
-    /// Runs every task now, on the calling thread.
+    /// Runs every task now, on the calling thread. The schedule is unchanged: the due times that the tasks return are
+    /// ignored.
     pub(crate) fn run_now(&self, clock: &dyn Clock) {
         let tasks: Vec<_> = self.state.lock().tasks.values().map(|entry| Weak::clone(&entry.task)).collect();
         let now = clock.instant();

@@ -7,7 +7,7 @@
 //!
 //! `tests/long/loom` model-checks this file.
 //!
-//! No lock is held during a wake-up, because a waker is application code and may call back into this module.
+//! This module holds none of its locks during a wake-up, because a waker is application code and may call back into it.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};

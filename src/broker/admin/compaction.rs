@@ -41,16 +41,16 @@ impl Broker {
     ///     producer.send(ProducerRecord::new("prices", &price.to_string()).key("pears"))?.detach();
     /// }
     /// producer.close()?;
-    /// let compacted = broker.compact_now()?; // the background may have been there before
-    /// println!("{} records and {} bytes went", compacted.records_removed, compacted.bytes_removed);
+    /// let compacted = broker.compact_now()?; // the cleaner thread may have done part of the work
+    /// println!("removed {} records and {} bytes", compacted.records_removed, compacted.bytes_removed);
     /// # broker.close()
     /// # }
     /// ```
     ///
     /// # Errors
     ///
-    /// The error of the first partition that could not be compacted. That partition is unchanged, and the others are still
-    /// compacted. [`CorruptRecord`](crate::ErrorKind::CorruptRecord) identifies a corrupt batch.
+    /// The error of the first partition that could not be compacted. That partition may be left partly compacted, and
+    /// the others are still compacted. [`CorruptRecord`](crate::ErrorKind::CorruptRecord) identifies a corrupt batch.
     pub fn compact_now(&self) -> Result<Compacted> {
         self.engine().check_open()?;
         let (cleaned, outcome) = self.engine().topics.compact_all();

@@ -120,7 +120,7 @@ impl Broker {
         engine.shares.existing_group(group)?;
         let plan = |name: &TopicPartition| {
             let partition = engine.topics.partition(name)?;
-            // Only a shift needs the current offset. Any other reset repairs corrupt state.
+            // Only a shift reads the current offset, so that any other reset also works if the stored state is corrupt.
             let is_shift = matches!(to, OffsetReset::ShiftBy(_));
             let current = if is_shift { engine.shares.start_offset(group, &partition)? } else { None };
             let offset = to.resolve(&partition, current, engine.clock.now())?;

@@ -13,7 +13,8 @@ impl Engine {
         self.create_topic_replacing_queue(name, partitions, config, self.shares.was_queue(name))
     }
 
-    /// Creates a topic. If its name `was_queue`, the dead letters of that deleted queue are discarded first.
+    /// Creates a topic. `was_queue` means that a deleted queue had this name, whose dead letters are then discarded
+    /// first.
     pub(crate) fn create_topic_replacing_queue(
         &self,
         name: &str,

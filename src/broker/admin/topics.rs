@@ -49,7 +49,8 @@ impl Broker {
     ///
     /// [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal topic,
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition),
-    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), or a disk error. The old settings then stay in effect.
+    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), or a disk error. The old settings then stay in effect. If
+    /// the disk keeps failing, the next open may find either the old or the new settings.
     pub fn alter_topic(&self, name: &str, config: TopicConfig) -> Result<TopicDescription> {
         Ok(self.engine().alter_topic(name, config)?.describe())
     }
@@ -69,7 +70,8 @@ impl Broker {
     /// - [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal topic.
     /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or a disk error.
     ///
-    /// No partition is added after an error.
+    /// No partition is added after an error. If the disk keeps failing, the next open may find either none or all of
+    /// the new partitions.
     pub fn create_partitions(&self, name: &str, count: i32) -> Result<TopicDescription> {
         Ok(self.engine().create_partitions(name, count)?.describe())
     }
@@ -91,8 +93,9 @@ impl Broker {
     ///   does not have.
     /// - A disk error.
     ///
-    /// After an error, the topic is either unchanged, or deleted with some files left over. Leftover files block the name. Repeat
-    /// the call, or reopen the broker, to remove them.
+    /// After an error, the topic is either unchanged, or deleted with some files left over. Leftover files block the
+    /// name. Repeat the call, or reopen the broker, to remove them. If the disk keeps failing so that the outcome is
+    /// unknown, the topic rejects appends until then.
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         self.engine().delete_topic(name)
     }

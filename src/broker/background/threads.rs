@@ -3,7 +3,8 @@
 //! - `thalweg-flush` syncs appends that no caller waits for, and seals rolled segments.
 //! - `thalweg-commit` syncs on behalf of waiting callers while the load is so high that syncs run back to back.
 //! - `thalweg-timer` completes expired fetches, and fails batches that time out waiting for the disk.
-//! - `thalweg-linger` writes batches whose linger time has passed.
+//! - `thalweg-linger` runs the timer tasks that may block on disk I/O: writing batches whose linger time has passed,
+//!   and the timed work of groups, transactions and scheduled records.
 //! - `thalweg-settle` syncs the data that a killed process left in the page cache, and then exits.
 //! - `thalweg-unmap` unmaps large memory maps that are no longer used.
 //! - `thalweg-metrics` publishes metrics, if they are enabled.
@@ -11,7 +12,8 @@
 //!   retention, compacts logs, updates checkpoints, and expires idle producers and old committed offsets.
 //!
 //! A panic fails the task that a thread was running, but not the thread. An affected partition rejects further appends.
-//! A lingering batch stays open until the timer next fires for it, or until a caller waits for it.
+//! After a panic of the linger task, a batch stays open until the timer next fires for it, or until a caller waits for
+//! it.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -237,8 +239,8 @@ impl PeriodicTasks {
             let producer_expiration = self.schedule.borrow().producer_expiration;
             self.panics().catch("producer expiration", || self.topics.expire_producers(producer_expiration));
         }
-        // Also run immediately after a clock jump, so that the commits made before the jump are recorded as such even
-        // if the process then exits.
+        // Also run immediately after a clock jump, which rewrites older commits with the new time. Otherwise the
+        // process could exit first, and those commits would later expire early.
         if due.offsets || (due.directory && self.has_clock_jumped()) {
             let retention = self.schedule.borrow().offsets_retention;
             self.panics().catch("offset expiration", || self.coordinator.expire_offsets(retention));

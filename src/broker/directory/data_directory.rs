@@ -128,9 +128,11 @@ impl DataDirectory {
     }
 }
 
-/// Syncs all ancestors of `path`, so that a crash cannot lose the directory along with acknowledged records. This open
-/// or an interrupted earlier one may have created any of them. Stops at an ancestor that cannot be opened, which this
-/// process cannot have created.
+/// Syncs the ancestors of `path`, nearest first, so that a crash cannot lose the directory along with acknowledged
+/// records. This open or an interrupted earlier one may have created any of them.
+///
+/// It stops at the first ancestor that cannot be synced, on the assumption that this process may not open it and
+/// therefore did not create it. Only an error of the direct parent, other than a permission error, is returned.
 pub(super) fn sync_parents(disk: &dyn Disk, path: &Path) -> Result<()> {
     for (distance, parent) in path.ancestors().skip(1).enumerate() {
         match disk.sync_dir(parent, SyncPoint::DataDirectory) {

@@ -13,8 +13,8 @@
 //!
 //! If the file is missing or corrupt, it is unknown which ids were used by this directory, or by the Kafka broker or
 //! directory that it was copied from. The first block then starts at a random number below 2^62. With a thousand such
-//! directories of a million ids each, the probability of a collision is below one in a billion. Backups therefore omit
-//! the file, and logs from two backups can even be combined.
+//! directories of a million ids each, the probability that any two collide is below one in a million. Backups therefore
+//! omit the file, and logs from two backups can even be combined.
 //!
 //! The file is written when the first id is allocated, not when the directory is opened.
 

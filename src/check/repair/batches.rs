@@ -39,7 +39,7 @@ impl<'a> BatchRepair<'a> {
 
     /// Plans the rewrite of the segment at `index`, and returns its end. Returns `None` if a rewrite cannot repair it.
     ///
-    /// Records that are missing instead of corrupt are only written off if `accepts_loss` is set, because the user may
+    /// Records that are missing instead of corrupt are only skipped if `accepts_loss` is set, because the user may
     /// still restore their file.
     pub(super) fn plan(&mut self, index: usize, accepts_loss: bool) -> io::Result<Option<SegmentEnd>> {
         let Some((base, len)) = self.segments.get(index).copied() else { return Ok(None) };

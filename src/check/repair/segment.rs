@@ -4,8 +4,9 @@
 //! The offsets of the log therefore stay consecutive: no reader needs to know about the repair, a gap remains a sign of damage,
 //! and the end of the log does not move back even if its last batch is lost.
 //!
-//! The rename of the new segment is the only step that changes the log. A crash before it leaves the damage, and a crash after
-//! it leaves indexes and a checkpoint with outdated positions, which are validated before they are used.
+//! The rename of the new segment is the only step that changes the log's batches. A crash before it leaves the damage,
+//! possibly with a `.txnindex` that already lists the restored aborts. A crash after it leaves indexes and a checkpoint
+//! with outdated positions, which are validated before they are used.
 
 use std::io;
 use std::ops::Range;

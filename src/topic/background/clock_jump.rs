@@ -148,7 +148,8 @@ impl ClockJumpDetector {
         (ClockJumpDetector { history: Mutex::new(history), file }, damaged)
     }
 
-    /// Compares the clocks. A jump is recorded durably before this returns.
+    /// Compares the clocks. A jump is written to the state file and synced before this returns. A failure to do so is
+    /// only logged.
     pub(in crate::topic) fn check(&self, clock: &dyn Clock) -> ClockState {
         let mut history = self.history.lock();
         if history.update(ClockReading::read(clock)) {

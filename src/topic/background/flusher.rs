@@ -31,7 +31,8 @@ pub(crate) struct FlushRequest {
     pub(in crate::topic) flush: FlushUrgency,
 }
 
-/// The urgency of a flush request. A partition has at most one pending request of each kind.
+/// The urgency of a flush request. A partition has at most one pending request of each kind, except that a change of
+/// its settings allows a second delayed one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::topic) enum FlushUrgency {
     /// Flush as soon as possible.

@@ -33,7 +33,8 @@ impl Topics {
     /// again.
     ///
     /// Topic creation, alteration and deletion block during the copy. Otherwise it could combine the committed offsets
-    /// of a deleted topic with the records of its recreated successor.
+    /// of a deleted topic with the records of its recreated successor. On-demand creation of topics and partitions does
+    /// not block.
     ///
     /// # Errors
     ///

@@ -10,8 +10,8 @@ pub(crate) const LOCK: &str = ".lock";
 pub(crate) const META_PROPERTIES: &str = "meta.properties";
 /// The file that records which producer ids have been allocated.
 pub(crate) const PRODUCER_IDS: &str = "producer-ids";
-/// The temporary file for replacing [`PRODUCER_IDS`]. [`TEMPORARY`] cannot be used, because only the holder of the
-/// topic admin lock may write it.
+/// The temporary file for replacing [`PRODUCER_IDS`]. [`TEMPORARY`] cannot be used, because while the broker is running
+/// only the holder of the topic admin lock may write it.
 pub(crate) const PRODUCER_IDS_TEMP: &str = "producer-ids.tmp";
 /// The temporary file for replacing the topic file of a topic with on-demand partitions, which is done without the
 /// topic admin lock.

@@ -165,8 +165,9 @@ impl DirectoryLayout {
         self.sync(SyncPoint::PartitionName)
     }
 
-    /// Creates a partition directory with an empty, cleanly closed log. Its files are durable when this returns. Until
-    /// the topic file lists the partition, recovery removes the directory after a crash.
+    /// Creates a partition directory with an empty, cleanly closed log. Its files are durable when this returns, but
+    /// the caller must sync the data directory to make the directory's own entry durable. Until a live topic file lists
+    /// the partition, recovery removes the directory after a crash.
     fn create_log(&self, name: &TopicPartition, file: &TopicFile) -> Result<Log> {
         let dir = self.partition_dir(name);
         let create_files = || -> io::Result<()> {
@@ -242,8 +243,9 @@ impl DirectoryLayout {
     /// Rolls back a failed topic creation. `file` is the topic file with state `creating`.
     ///
     /// The topic file is removed last, because directories without one would be imported as a topic. If a step fails,
-    /// the next attempt or the next open completes the rollback. If the file was already committed and cannot be
-    /// rewritten, the topic exists in full.
+    /// the next attempt or the next open completes the rollback. The exception is a failure of the first step, which
+    /// rewrites the topic file: if the failed creation had already stored it as live, the next open finds the complete
+    /// topic.
     pub(in crate::topic) fn roll_back_creation(&self, name: &str, file: &TopicFile) -> Result<()> {
         self.write_topic_file(name, file)?;
         self.remove_dirs(&self.find_creation_leftovers(name, 0..file.partitions, None)?)?;

@@ -30,8 +30,8 @@ pub(in crate::topic) struct TopicLoader<'a> {
     pub(in crate::topic) topics: TopicMap,
     pub(in crate::topic) unreadable: HashMap<String, Error>,
     pub(in crate::topic) deletions: HashMap<String, PendingDeletion>,
-    /// Directories that have a topic's name but are not its partitions. See
-    /// [`Changing`](crate::topic::topics::Changing).
+    /// For each topic name, the numbers of directories that have that name but are not its partitions. See
+    /// [`TopicAdminState`](crate::topic::topics::TopicAdminState).
     pub(in crate::topic) strays: HashMap<String, BTreeSet<i32>>,
     pub(in crate::topic) report: RecoveryReport,
     /// Kafka's offset checkpoints, loaded when the first log without a thalweg checkpoint is opened.
@@ -327,8 +327,9 @@ impl<'a> TopicLoader<'a> {
         Ok(names.iter().any(is_segment))
     }
 
-    /// Handles partition directories without a topic file: imports them if they contain logs, and otherwise ignores
-    /// them. They are not from `create`, whose topic file exists from before the first directory until after the last.
+    /// Handles partition directories without a topic file. It removes the empty remains of an interrupted on-demand
+    /// creation, imports directories that contain logs, and ignores the rest. `Topics::create` cannot have left them,
+    /// because it writes the topic file before the first directory, and a rollback removes that file last.
     fn open_without_file(&mut self, name: &str, existing: &[i32]) -> Result<Option<Topic>> {
         if self.layout.is_unfinished_creation(name, existing) {
             for partition in existing.iter().map(|number| TopicPartition::new(name, *number)) {

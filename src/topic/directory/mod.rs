@@ -11,7 +11,8 @@
 //! # Invariants
 //!
 //! - A topic file is replaced atomically. Its redundant copy is not synced.
-//! - A partition's directory is durable before the topic file lists it, so a listed partition without one is data loss.
+//! - A partition's directory is durable before a live topic file lists it, so a listed partition without one is data
+//!   loss.
 //! - A partition receives records only after the topic file lists it.
 //!
 //! # After a crash

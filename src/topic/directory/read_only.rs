@@ -78,8 +78,8 @@ impl DirectoryLayout {
         self.look_up_topic(name, existing)?.ok_or_else(unknown)
     }
 
-    /// Returns whether `name` would match a different topic's file on a case-insensitive file system, such as `orders`
-    /// for `SyncQueue`.
+    /// Returns whether `name` would open a different topic's file on a case-insensitive file system, as "orders" opens
+    /// the file of the topic "Orders".
     fn matches_other_case(&self, name: &str) -> Result<bool> {
         if self.disk.entry(&self.dir.join(format!("{name}.TOPIC"))).is_err() {
             return Ok(false); // no case-insensitive match, so skip the directory listing

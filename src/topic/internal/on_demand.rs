@@ -27,9 +27,10 @@ impl Topics {
     /// Returns the topic `name`. If it does not exist, durably creates it with `partitions` partitions, of which only
     /// `first` gets a directory.
     ///
-    /// The first consumer waits for this, so an internal topic writes its file only once, after the partition. The next open
-    /// recognises the empty directory that a crash in between leaves by its name. Any other name could belong to an imported log,
-    /// so such a topic first writes a file with the state `creating`, as [`create`](Topics::create) does.
+    /// The first consumer waits for this call. To save a write, the topics in [`is_created_before_its_file`] get their
+    /// topic file only after the partition. A crash in between leaves an empty directory, which the next open
+    /// recognizes by the topic's name. A directory with any other name could be an imported log, so other topics first
+    /// write a topic file with the state `creating`, as [`create`](Topics::create) does.
     pub(crate) fn get_or_create_on_demand(
         &self,
         name: &str,

@@ -18,7 +18,7 @@ pub(super) struct FlushState {
     /// The end offset that a delayed flush in `fsync` mode must sync, unless another thread does so first. It is set
     /// before that flush is queued.
     unawaited_end: AtomicI64,
-    /// The end offset of the last append that requested more than `Durability::Os`. Appends raise it.
+    /// The highest end offset of any append that requested more than `Durability::Os`. It only grows.
     requested_sync_end: AtomicI64,
     /// Whether a segment was rolled and is not sealed yet.
     seal_pending: AtomicBool,

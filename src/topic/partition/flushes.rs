@@ -9,7 +9,8 @@ use crate::topic::background::flusher::FlushUrgency;
 use crate::types::{Durability, Offset};
 
 impl Partition {
-    /// Queues a background flush that is due in `after`, unless one of this kind is already pending.
+    /// Queues a background flush that is due in `after`. If one with the same urgency is already pending, it keeps its
+    /// own deadline, even a later one, and nothing is queued.
     pub(super) fn request_flush(self: &Arc<Self>, flush: FlushUrgency, after: Duration) {
         if self.flush_state.try_request(flush) {
             self.flusher.request(self, flush, self.clock.instant() + after);

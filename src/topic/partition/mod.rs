@@ -6,6 +6,7 @@
 //! # Invariants
 //!
 //! - Waking may run application tasks inline, so callers wake waiters only after releasing their locks.
+//!   [`Partition::fail`] is an exception: it wakes them under whichever locks its caller holds.
 //! - Every append that needs a sync is either synced by its caller or has a flush request pending.
 //! - After the topic is deleted, calls fail even if a new topic has the same name.
 //!
@@ -363,7 +364,7 @@ impl Partition {
         }
     }
 
-    /// Fails the log with `reason`, so that it rejects appends, and wakes all waiters.
+    /// Fails the log with `reason`, so that it rejects appends, and wakes all waiters on the calling thread.
     pub(crate) fn fail(&self, reason: &str) {
         if let Ok(log) = &self.log {
             log.fail(Error::storage(reason));

@@ -18,7 +18,7 @@ pub(crate) struct PendingWrite {
 /// The condition that completes a [`PendingWrite`]. Both include the topic's own durability.
 #[derive(Clone, Copy, Debug)]
 enum Requirement {
-    /// Every fsync that an append has requested for records below the end has finished.
+    /// The log is synced as far as any append below `end` has requested. See [`Partition::is_acknowledgeable`].
     Acknowledgeable,
     /// The records have reached at least this durability.
     Durability(Durability),
@@ -44,7 +44,9 @@ impl PendingWrite {
         if self.is_complete()? { Ok(()) } else { self.partition.sync_to(self.end) }
     }
 
-    /// Asks the background thread to sync now if the write needs an fsync.
+    /// Asks the flush thread to sync now if the topic, or the durability given to
+    /// [`with_durability`](PendingWrite::with_durability), is `fsync`. A sync that is due at the flush interval is not
+    /// brought forward.
     pub(crate) fn request_sync(&self) {
         self.partition.expedite_sync(match self.requirement {
             Requirement::Acknowledgeable => Durability::Os,
@@ -71,7 +73,8 @@ impl Completion for PendingWrite {
         }
     }
 
-    /// Also requests the fsync, because a registered waiter does not perform it.
+    /// Also calls [`request_sync`](PendingWrite::request_sync), because a registered waiter does not perform the fsync
+    /// itself.
     fn register(&self, waiter: &Arc<Waiter>) {
         self.partition.waiters().add(self.end, waiter);
         self.request_sync();
