@@ -64,7 +64,7 @@ impl DropQueue {
 
 impl fmt::Debug for DropQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Garbage").field("heap", &self.state.lock().pending.len()).finish_non_exhaustive()
+        f.debug_struct("DeferredDrop").field("heap", &self.state.lock().pending.len()).finish_non_exhaustive()
     }
 }
 

@@ -12,8 +12,8 @@ mod process;
 pub(crate) use directory::PinnedDirectory;
 pub(crate) use disk::RealDisk;
 pub(super) use no_map::Mapping;
-pub(crate) use no_map::Window;
-pub(crate) use process::Process;
+pub(crate) use no_map::WriteMap;
+pub(crate) use process::ForkGuard;
 
 /// Returns the number of maps that a process may have, which is 0 in this implementation.
 pub(super) fn maps_allowed() -> usize {

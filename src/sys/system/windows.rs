@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::Owner;
+use super::FileOwner;
 
 /// Checks that a file is not marked read-only. Windows reports other permission problems only on access, and the
 /// attribute has no meaning on a directory.
@@ -14,7 +14,7 @@ pub(crate) fn access(path: &Path, is_dir: bool) -> io::Result<()> {
 }
 
 /// Returns `None`, because the owner is not queried on Windows.
-pub(crate) fn owner(_path: &Path) -> Option<Owner> {
+pub(crate) fn owner(_path: &Path) -> Option<FileOwner> {
     None
 }
 

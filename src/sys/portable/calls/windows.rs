@@ -144,7 +144,7 @@ mod tests {
     use std::{fs, thread};
 
     use super::*;
-    use crate::sys::{FollowedFile, RealDisk, is_sync_refused};
+    use crate::sys::{FollowedFile, RealDisk, is_sync_denied};
     use crate::types::ReadMode;
 
     /// Creates a file and holds it open the way a virus scanner does.
