@@ -114,6 +114,9 @@ impl fmt::Display for BrokerStats {
             self.open_files,
             self.bytes
         )?;
+        if let Some(max) = self.bytes_max {
+            write!(f, " of {max}")?;
+        }
         if !self.compaction.failed.is_empty() {
             write!(f, ", {} partitions that cannot be compacted", self.compaction.failed.len())?;
         }
@@ -123,9 +126,6 @@ impl fmt::Display for BrokerStats {
         let lost = self.schedule.without_topic + self.schedule.refused;
         if lost > 0 {
             write!(f, ", {lost} scheduled records lost")?;
-        }
-        if let Some(max) = self.bytes_max {
-            write!(f, " of {max}")?;
         }
         if let Some(oldest) = self.oldest_pin {
             write!(f, ", {} bytes deleted and still held, for up to {:.1} s", self.pinned_bytes, oldest.as_secs_f64())?;
