@@ -34,7 +34,19 @@ impl Topics {
     pub(crate) fn create(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
         validate_new_topic(name, partitions, &config)?;
         let admin = self.lock_admin()?;
-        self.check_name_is_available(name, &admin)?;
+        {
+            // On-demand creation does not take `admin`, so the check and the reservation must be atomic with respect to it.
+            let mut materialization = self.materialization.lock();
+            self.check_name_is_available(name, &admin)?;
+            materialization.reserve_name(name);
+        }
+        let created = self.create_reserved(name, partitions, config);
+        self.materialization.lock().release_name(name);
+        created
+    }
+
+    /// Creates and publishes a topic whose name the caller has reserved. The caller holds `admin`.
+    fn create_reserved(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
         let file =
             TopicFile { state: TopicState::Creating, id: Uuid::new_v4(), partitions, materialized: None, config };
         let leftovers = self.layout.find_creation_leftovers(name, 0..partitions, None)?;
@@ -150,6 +162,7 @@ impl Topics {
         let topic = self.get(name)?;
         self.check_no_foreign_logs(&topic, admin.strays.entry(name.to_owned()).or_default())?;
         self.mark_deleted(&topic)?;
+        self.materialization.lock().reserve_name(name);
         self.publish(&topic.name, None);
         for partition in &topic.partitions {
             partition.delete();
@@ -210,6 +223,7 @@ impl Topics {
         delete_state: &impl Fn(&str) -> Result<()>,
     ) -> Result<Vec<String>> {
         let Some(deletion) = admin.deletions.get_mut(name) else { return Ok(Vec::new()) };
+        self.materialization.lock().reserve_name(name); // also covers a deletion that the open resumes
         let strays = admin.strays.entry(name.to_owned()).or_default();
         let finished = self.layout.rename_deleted_partitions(name, &deletion.file, strays).and_then(|cleared| {
             // Do this before removing the topic file, which is the only record that this state still has to be deleted.
@@ -219,6 +233,7 @@ impl Topics {
         });
         let cleared = finished.inspect_err(|error| deletion.error = Some(error.clone()))?;
         admin.deletions.remove(name);
+        self.materialization.lock().release_name(name);
         if strays.is_empty() {
             admin.strays.remove(name);
         }

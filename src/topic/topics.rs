@@ -1,6 +1,6 @@
 //! The registry of all topics in a data directory.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use super::background::clock_jump::ClockJumpDetector;
@@ -62,9 +62,27 @@ pub(super) struct TopicAdminState {
 pub(super) struct MaterializationState {
     /// Set at shutdown, after which no partition can be materialized.
     closed: bool,
+    /// The topics that are being created explicitly, or whose deletion has not finished. Their files belong to that operation.
+    reserved_names: HashSet<String>,
 }
 
 impl MaterializationState {
+    pub(super) fn reserve_name(&mut self, name: &str) {
+        self.reserved_names.insert(name.to_owned());
+    }
+
+    pub(super) fn release_name(&mut self, name: &str) {
+        self.reserved_names.remove(name);
+    }
+
+    /// Fails if another operation is creating or deleting the topic `name`.
+    pub(super) fn check_name_is_not_reserved(&self, name: &str) -> Result<()> {
+        if !self.reserved_names.contains(name) {
+            return Ok(());
+        }
+        Err(Error::illegal_state(format!("topic {name} is being created or deleted; retry when that has finished")))
+    }
+
     pub(super) fn check_open(&self) -> Result<()> {
         if self.closed { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }

@@ -46,6 +46,7 @@ impl Topics {
             known => return known,
         }
         creation_guard.check_open()?;
+        creation_guard.check_name_is_not_reserved(name)?;
         if is_kafka_internal_topic(name) {
             self.layout.rename_kafka_internal_logs(name)?;
         }
@@ -128,5 +129,59 @@ impl Topics {
         }
         let cause = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
         Error::io("create the partition", &self.layout.partition_dir(partition.name()), io::Error::other(cause))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::Broker;
+    use crate::clock::SystemClock;
+    use crate::sync::Ordering;
+    use crate::sys::FaultyDisk;
+
+    fn create_on_demand(topics: &Topics) -> Result<Arc<Topic>> {
+        topics.get_or_create_on_demand("dlq.jobs", 1, Some(0), TopicConfig::new())
+    }
+
+    /// The explicit creation would otherwise truncate a segment to which a dead letter was already appended.
+    #[test]
+    fn on_demand_creation_fails_during_explicit_creation_of_the_same_topic() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let faults = disk.faults();
+        let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+        let topics = &broker.engine().topics;
+        let syncs_before = faults.syncs.load(Ordering::SeqCst);
+        faults.hold_syncs();
+        std::thread::scope(|scope| {
+            let explicit = scope.spawn(|| topics.create("dlq.jobs", 1, TopicConfig::new()).unwrap());
+            while faults.syncs.load(Ordering::SeqCst) == syncs_before {
+                std::thread::yield_now();
+            }
+            let syncs_before = faults.syncs.load(Ordering::SeqCst);
+            let on_demand = scope.spawn(|| create_on_demand(topics));
+            while !on_demand.is_finished() && faults.syncs.load(Ordering::SeqCst) == syncs_before {
+                std::thread::yield_now();
+            }
+            faults.release();
+            let id = explicit.join().unwrap().id();
+            assert!(on_demand.join().unwrap().ok().is_none_or(|topic| topic.id() == id), "the topic was created twice");
+            assert_eq!(create_on_demand(topics).unwrap().id(), id);
+        });
+    }
+
+    /// The deletion would otherwise remove the topic file of the new topic.
+    #[test]
+    fn on_demand_creation_fails_until_deletion_of_the_same_topic_finishes() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let topics = &broker.engine().topics;
+        let id = create_on_demand(topics).unwrap().id();
+        let delete_state = |_: &str| {
+            assert!(create_on_demand(topics).unwrap_err().to_string().contains("being created or deleted"));
+            Ok(())
+        };
+        topics.delete("dlq.jobs", None, delete_state).unwrap();
+        assert_ne!(create_on_demand(topics).unwrap().id(), id);
     }
 }
