@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::writing::{RetryingBatch, WriteAttempt, complete_batch};
 use super::{PartitionQueue, PendingBatch};
 use crate::error::{Error, ErrorKind};
-use crate::producer::local::batch::BatchResult;
+use crate::producer::local::batch::{BatchResult, SentBatch};
 use crate::producer::local::producer_core::ProducerCore;
 use crate::sync::{Arc, Ordering};
 use crate::topic::OpenBatches;
@@ -42,13 +42,19 @@ impl PartitionQueue {
     /// incomplete batches.
     pub(in crate::producer) fn expire(self: &Arc<Self>, core: &ProducerCore, now: Instant) -> bool {
         let timeout = core.config.get_delivery_timeout();
-        let (mut expired, mut has_incomplete) = (Vec::new(), false);
-        // If a batch is being retried, its last error becomes the source of its timeout error.
-        let retrying = self.writer.try_lock().and_then(|writer| {
-            let RetryingBatch { pending, error, .. } = writer.retrying.as_ref()?;
-            Some((Arc::clone(&pending.batch), error.clone()))
+        // A timeout with a cause promises that the record is not in the log. A batch that awaits a retry is therefore
+        // completed under `writer`, which excludes a concurrent retry.
+        let expired_retry = self.writer.try_lock().and_then(|writer| {
+            let RetryingBatch { pending: PendingBatch { batch, .. }, error: cause, .. } = writer.retrying.as_ref()?;
+            let is_expired = batch.opened + timeout <= now && !batch.is_completed();
+            (is_expired && self.fail_expired(core, batch, core.delivery_timeout_error(cause)))
+                .then(|| Arc::clone(batch))
         });
         self.schedule_remaining(core); // senders may have queued batches while the lock was held here
+        let (mut expired, mut has_incomplete) = (Vec::new(), expired_retry.is_some());
+        if let Some(batch) = &expired_retry {
+            self.notify_completed(batch);
+        }
         {
             let mut state = self.state.lock();
             if state.open_batch.as_ref().is_some_and(|pending| pending.batch.opened + timeout <= now) {
@@ -64,17 +70,22 @@ impl PartitionQueue {
             has_incomplete |= state.open_batch.is_some();
         }
         for batch in expired {
-            let error = match &retrying {
-                Some((retrying, cause)) if Arc::ptr_eq(retrying, &batch) => core.delivery_timeout_error(cause),
-                _ => Error::new(ErrorKind::Timeout { what: DELIVERY_TIMEOUT_MESSAGE.to_owned() }),
-            };
-            let error = error.in_partition(&self.name);
-            core.on_record_failed(&error);
-            if batch.complete(BatchResult::Whole(Err(error))) {
+            if self.fail_expired(
+                core,
+                &batch,
+                Error::new(ErrorKind::Timeout { what: DELIVERY_TIMEOUT_MESSAGE.to_owned() }),
+            ) {
                 self.notify_completed(&batch);
             }
         }
         has_incomplete
+    }
+
+    /// Completes an expired batch with `error`. Returns `false` if the batch already had a result.
+    fn fail_expired(&self, core: &ProducerCore, batch: &SentBatch, error: Error) -> bool {
+        let error = error.in_partition(&self.name);
+        core.on_record_failed(&error);
+        batch.complete(BatchResult::Whole(Err(error)))
     }
 
     /// Stops accepting records, and fails all unwritten batches with `error`. A batch that another thread is writing is
