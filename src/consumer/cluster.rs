@@ -579,7 +579,7 @@ impl ClusterConsumer {
             committed = self.start_commit(consumed).await;
             self.has_committed = committed.is_ok();
         }
-        if let Some(commit) = self.commits.last().map(Arc::clone) {
+        if let Some(commit) = self.commits.newest_incomplete().map(Arc::clone) {
             let _ = CommitAck::new(commit).await; // each commit reports its own result
         }
         committed.and(self.close_now(CloseOptions::new()))

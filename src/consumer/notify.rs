@@ -53,10 +53,9 @@ pub(super) trait NotifyApplication: Sized {
         }
     }
 
-    /// Blocks until the newest asynchronous commit has completed, and reports the results of completed commits. Commits
-    /// complete in order, so this covers the earlier ones unless the newest was empty or failed before it was written.
+    /// Blocks until all asynchronous commits have completed, and reports their results.
     fn await_commits(&mut self) {
-        if let Some(commit) = self.pending_commits().last() {
+        if let Some(commit) = self.pending_commits().newest_incomplete() {
             let _ = commit.wait(); // each commit reports its own result
         }
         self.report_commits();

@@ -40,9 +40,9 @@ impl PendingCommits {
         self.in_flight.len()
     }
 
-    /// Returns the newest commit in flight.
-    pub(super) fn last(&self) -> Option<&Arc<AsyncCommit>> {
-        self.in_flight.back()
+    /// Returns the newest commit that has no result yet. Written commits complete in order, so waiting for it covers all others.
+    pub(super) fn newest_incomplete(&self) -> Option<&Arc<AsyncCommit>> {
+        self.in_flight.iter().rfind(|commit| commit.try_get().is_none())
     }
 
     /// Removes and returns the oldest commit in flight, if it has completed.

@@ -79,8 +79,8 @@ impl CommitState {
     }
 
     /// Returns an acknowledgement for the newest commit in flight.
-    pub(super) fn last(&self) -> Option<CommitAck> {
-        self.sent.last().map(|commit| CommitAck::new(Arc::clone(commit)))
+    pub(super) fn newest_incomplete(&self) -> Option<CommitAck> {
+        self.sent.newest_incomplete().map(|commit| CommitAck::new(Arc::clone(commit)))
     }
 
     /// Returns the asynchronous commits, for [`NotifyApplication`](crate::consumer::notify::NotifyApplication) to report.

@@ -216,7 +216,7 @@ impl LocalConsumer {
                 committed => break committed,
             }
         };
-        if let Some(commit) = self.commits.last() {
+        if let Some(commit) = self.commits.newest_incomplete() {
             let _ = commit.await; // each commit reports its own result
         }
         committed.and(self.finish_close(GroupMembershipOperation::Default))
