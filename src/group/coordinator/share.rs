@@ -92,7 +92,7 @@ impl GroupCoordinator {
                 }
                 Some(_) => Err(Error::new(ErrorKind::InconsistentGroupProtocol { group: name.to_owned() })),
             })?;
-        pending_write.wait()
+        pending_write.wait_under_lock() // opening a queue holds the settings lock
     }
 
     /// Appends the list of partitions for which the share group has state. Does not wait for a sync.

@@ -55,8 +55,8 @@ impl StoredSettings {
         batch.push(context.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
         let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
         let end = partition.append(batch, Durability::Fsync, true)?.end;
-        partition.wake_waiters();
-        partition.sync_to(end)
+        // The caller holds `alter_lock`, so wakers must not run on this thread.
+        partition.sync_to_then(end, Partition::after_sync_under_lock)
     }
 }
 

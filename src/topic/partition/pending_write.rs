@@ -44,6 +44,15 @@ impl PendingWrite {
         if self.is_complete()? { Ok(()) } else { self.partition.sync_to(self.end) }
     }
 
+    /// Like [`wait`](PendingWrite::wait), for a caller that holds a lock. The background thread wakes the partition's waiters.
+    pub(crate) fn wait_under_lock(&self) -> Result<()> {
+        if self.is_complete()? {
+            Ok(())
+        } else {
+            self.partition.sync_to_then(self.end, Partition::after_sync_under_lock)
+        }
+    }
+
     /// Asks the flush thread to sync now if the topic, or the durability given to
     /// [`with_durability`](PendingWrite::with_durability), is `fsync`. A sync that is due at the flush interval is not
     /// brought forward.
