@@ -110,19 +110,22 @@ fn previous_checkpoint_survives_failed_overwrite_on_full_disk() {
     assert!((5..=6).contains(&start), "deleted records have reappeared: the log starts at {start}");
 }
 
-/// If a failed first write to an empty segment makes the partition reject appends, the error must tell the user to
+/// A failed write to an empty segment leaves the partition usable. A failed fsync does not, and the error must tell the user to
 /// reopen the broker.
 #[test]
 fn permanently_failed_partition_advises_reopening() {
-    let dir = crate::temp_dir();
+    let dir = crate::directory();
     let disk = SimulatedDisk::new();
     let broker = open(&disk, &dir.path().join("data"));
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
     disk.fail(Fault::of(OperationKind::Write).errno(EINTR));
     send(&producer, 1).unwrap_err();
-    let Err(error) = send(&producer, 1) else { return };
-    assert!(error.to_string().contains("open the broker again"), "the error does not advise reopening: {error}");
+    send(&producer, 1).unwrap();
+    disk.fail(Fault::of(OperationKind::Sync));
+    send(&producer, 1).unwrap_err();
+    let error = send(&producer, 1).unwrap_err();
+    assert!(error.to_string().contains("open it again"), "the error does not advise reopening: {error}");
 }
 
 /// The same call succeeds as soon as a file handle is available.
