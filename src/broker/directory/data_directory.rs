@@ -9,7 +9,7 @@ use super::permissions::{check_writable, permission_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{DamagedFile, LastShutdown};
 use crate::sync::Arc;
-use crate::sys::{Disk, RUNNING, RunningMarker, SyncPoint, write_atomically};
+use crate::sys::{Disk, RUNNING, RunningMarker, SyncPoint, is_disk_full_error, write_atomically};
 use crate::topic::{
     CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, TEMPORARY, encode_topic_id, is_meta_properties,
     marks_data_directory, read_text,
@@ -132,18 +132,26 @@ impl DataDirectory {
 /// records. This open or an interrupted earlier one may have created any of them.
 ///
 /// It stops at the first ancestor that cannot be synced, on the assumption that this process may not open it and
-/// therefore did not create it. Only an error of the direct parent, other than a permission error, is returned.
+/// therefore did not create it. A device error is always returned, and so is any error of the direct parent except a
+/// permission error.
 pub(super) fn sync_parents(disk: &dyn Disk, path: &Path) -> Result<()> {
     for (distance, parent) in path.ancestors().skip(1).enumerate() {
         match disk.sync_dir(parent, SyncPoint::DataDirectory) {
             Ok(()) => {}
-            Err(error) if distance == 0 && error.kind() != io::ErrorKind::PermissionDenied => {
+            Err(error)
+                if is_device_error(&error) || distance == 0 && error.kind() != io::ErrorKind::PermissionDenied =>
+            {
                 return Err(Error::io("sync", parent, error));
             }
             Err(_) => break,
         }
     }
     Ok(())
+}
+
+fn is_device_error(error: &io::Error) -> bool {
+    const EIO: i32 = 5;
+    is_disk_full_error(error) || cfg!(unix) && error.raw_os_error() == Some(EIO)
 }
 
 fn list(path: &Path, disk: &dyn Disk) -> Result<Vec<String>> {
