@@ -6,7 +6,7 @@
 //!   is always copied and never linked.
 //! - Recovery normally truncates a segment file in place only at or after the recovery point. Linked segments lie below
 //!   the recovery point of a durable checkpoint, where damage is reported and not truncated. If `on.corruption` allows
-//!   truncating there, recovery truncates a copy, unless the disk has no space for one.
+//!   truncating there, recovery truncates a copy, and fails if there is no space to copy a linked file.
 //! - An explicit repair truncates a copy and renames it over the segment, which leaves the linked file unchanged.
 //! - Retention and recovery only unlink and rename these files, so the other link keeps the data.
 //!

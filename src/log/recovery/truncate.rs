@@ -68,12 +68,16 @@ impl LogRecovery<'_> {
     }
 
     /// Truncates a file by replacing it with a copy of its prefix, because a reader may still have the removed bytes
-    /// mapped, or a backup may share the file. If there is no space for a copy, truncates in place.
+    /// mapped, or a backup may share the file. If there is no space for a copy, truncates in place, unless
+    /// the file has another hard link.
     ///
     /// Recovery must not have the file open, because some Windows file systems cannot replace an open file.
     fn truncate_by_copy(&self, path: &Path, end: SegmentEnd) -> Result<()> {
-        match replace_with_copy(&*self.context.disk, path, u64::from(end.file_pos), SyncPoint::CutCopy) {
-            Err(error) if is_disk_full_error(&error) => self.truncate_in_place(path, end),
+        let disk = &*self.context.disk;
+        match replace_with_copy(disk, path, u64::from(end.file_pos), SyncPoint::CutCopy) {
+            Err(error) if is_disk_full_error(&error) && disk.entry(path).is_ok_and(|entry| entry.names == 1) => {
+                self.truncate_in_place(path, end)
+            }
             replaced => replaced.map_err(|error| self.io_error("truncate the segment", path, error)),
         }
     }

@@ -4,9 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use thalweg::{Broker, CheckpointReport, Durability, ErrorKind, FetchOptions, Offset, Severity, TopicConfig, verify};
+use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
+use thalweg::{
+    Broker, BrokerConfig, CheckpointReport, Durability, ErrorKind, FetchOptions, Offset, OnCorruption, Severity,
+    TopicConfig, verify,
+};
 
-use crate::support::{TestDir, all_values, consumer, no_fsync, open, producer, send_each, tp};
+use crate::support::{TestDir, all_values, consumer, no_fsync, open, overwrite, producer, send_each, tp};
 
 fn value(offset: Offset) -> Vec<u8> {
     offset.to_be_bytes().repeat(4)
@@ -275,7 +279,7 @@ fn truncating_source_or_backup_leaves_the_other_intact() {
             let dir = tempfile::tempdir().unwrap();
             let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
             let broker = open(&data).unwrap();
-            let config = no_fsync().internal_segment_bytes(500).on_corruption(thalweg::OnCorruption::Truncate);
+            let config = no_fsync().internal_segment_bytes(500).on_corruption(OnCorruption::Truncate);
             broker.create_topic("t", 1, config.clone()).unwrap();
             send_each(&broker, (0..30).map(|_| "v"));
             broker.checkpoint(&backup).unwrap();
@@ -296,5 +300,31 @@ fn truncating_source_or_backup_leaves_the_other_intact() {
             let broker = open(other).unwrap();
             assert!(all_values(&broker).iter().all(|value| value == b"v") && all_values(&broker).len() == 30);
         }
+    }
+}
+
+/// Recovery truncates a segment by copying its prefix. If the disk has no space for the copy, it must not truncate a file that
+/// a backup shares.
+#[test]
+fn truncation_on_full_disk_leaves_hard_linked_backup_intact() {
+    const ENOSPC: i32 = 28;
+    for writes_before_fault in 0..8 {
+        let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+        let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
+        let broker = open(&data).unwrap();
+        let config = no_fsync().internal_segment_bytes(500).on_corruption(OnCorruption::Truncate);
+        broker.create_topic("t", 1, config).unwrap();
+        send_each(&broker, (0..30).map(|_| "v"));
+        broker.checkpoint(&backup).unwrap();
+        broker.close().unwrap();
+
+        let segment = "t-0/00000000000000000000.log";
+        fs::remove_file(data.join("t-0/thalweg-checkpoint")).unwrap();
+        overwrite(&data.join(segment), 200, &[0xff; 4]);
+        let shared = fs::read(backup.join(segment)).unwrap();
+        disk.fail(Fault::of(OperationKind::Write).errno(ENOSPC).written(0).after(writes_before_fault));
+        drop(disk.open_broker(&data, BrokerConfig::new().store_reserve_bytes(0)));
+        assert!(fs::read(backup.join(segment)).unwrap() == shared, "fault after {writes_before_fault} writes");
+        assert!(!all_values(&open(&data).unwrap()).is_empty(), "the log must recover once there is space");
     }
 }
