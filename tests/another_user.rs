@@ -64,7 +64,7 @@ fn create_as_root(count: usize) -> tempfile::TempDir {
 }
 
 #[test]
-fn is_cached_is_false_when_kernel_hides_residency() {
+fn is_cached_is_false_when_kernel_hides_page_cache_state_from_other_user() {
     let is_cached = |directory: &Path| {
         let broker = ReadOnlyBroker::open(directory).unwrap();
         let partition = broker.partition(&name()).unwrap();
@@ -76,7 +76,10 @@ fn is_cached_is_false_when_kernel_hides_residency() {
     }
     let dir = create_as_root(3);
     assert!(is_cached(&dir.path().join("data")), "freshly written data should be cached");
-    run_as_other_user("is_cached_is_false_when_kernel_hides_residency", &dir.path().join("data"));
+    run_as_other_user(
+        "is_cached_is_false_when_kernel_hides_page_cache_state_from_other_user",
+        &dir.path().join("data"),
+    );
 }
 
 /// Makes the other user the owner of `path` and everything below it.

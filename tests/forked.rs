@@ -93,7 +93,7 @@ fn assert_parent_unaffected(data: &Path, Clients { broker, producer, mut consume
 
 /// Defends D18.
 #[test]
-fn dropping_clients_in_child_does_not_affect_parent() {
+fn dropping_clients_in_forked_child_does_not_affect_parent() {
     let _guard = lock_process();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
@@ -115,7 +115,7 @@ fn dropping_clients_in_child_does_not_affect_parent() {
 
 /// Defends D18.
 #[test]
-fn calls_in_child_fail_with_advice_to_fork_first() {
+fn calls_in_forked_child_fail_with_advice_to_fork_before_opening_broker() {
     let _guard = lock_process();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
@@ -161,7 +161,7 @@ fn calls_in_child_fail_with_advice_to_fork_first() {
 
 /// As in a traditional daemon, the process that opened the directory exits immediately and its child lives on.
 #[test]
-fn child_that_drops_broker_does_not_keep_directory_locked() {
+fn forked_child_that_drops_broker_does_not_keep_directory_locked() {
     let _guard = lock_process();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
@@ -191,7 +191,7 @@ fn child_that_drops_broker_does_not_keep_directory_locked() {
 }
 
 #[test]
-fn child_can_read_through_read_only_broker() {
+fn forked_child_can_read_through_read_only_broker() {
     let _guard = lock_process();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));

@@ -123,7 +123,7 @@ fn many_partitions_stay_within_open_file_and_map_limits() {
 }
 
 #[test]
-fn slices_outlive_evicted_maps() {
+fn fetched_slices_stay_readable_after_their_segments_are_evicted_from_mmap_cache() {
     let _guard = lock_process();
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), small_limits()).unwrap();

@@ -231,7 +231,7 @@ fn write_one(dir: &Path, topic: &str, config: BrokerConfig) {
 }
 
 #[test]
-fn records_persist_with_sync_barrier() {
+fn records_survive_reopen_with_sync_barrier_setting_enabled() {
     let dir = tempfile::tempdir().unwrap();
     write_one(dir.path(), "t", BrokerConfig::new().sync_barrier(true));
     assert_eq!(offsets(&Broker::open(dir.path()).unwrap()), [0]);

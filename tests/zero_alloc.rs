@@ -189,7 +189,7 @@ fn reading_uncompressed_batches_allocates_nothing() {
 }
 
 #[test]
-fn test_topic_has_fetches_that_span_segments() {
+fn fixture_for_allocation_tests_has_fetches_that_span_two_segments() {
     let topic = topic(Compression::None);
     let options = FetchOptions::new().max_bytes(600 << 10);
     let (mut offset, mut over) = (0, 0);
@@ -202,7 +202,7 @@ fn test_topic_has_fetches_that_span_segments() {
 }
 
 #[test]
-fn records_share_allocates() {
+fn sharing_a_record_value_allocates_unlike_borrowing_it() {
     let topic = topic(Compression::None);
     let records = topic.partition.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
     let value = records.iter().next().unwrap().value().unwrap();
@@ -324,7 +324,7 @@ fn decode_of_many_highly_compressed_batches_stops_at_size_limit() {
 }
 
 #[test]
-fn first_batch_is_decoded_even_above_size_limit() {
+fn first_batch_is_decoded_even_if_it_exceeds_decompressed_size_limit() {
     for compression in codecs() {
         let topic = bombs(compression, 3, DECOMPRESSED_PER_DECODE + 1);
         for offset in 0..3 {

@@ -128,7 +128,7 @@ fn topic_settings_accept_units_and_properties_files() {
 }
 
 #[test]
-fn errors_are_one_helpful_line_with_the_right_exit_code() {
+fn command_errors_print_one_helpful_line_and_exit_with_the_right_code() {
     let dir = Directory::new();
     for arguments in [&["topics"][..], &["consume", "t"], &["log", "compact"], &["topics", "delete", "t"]] {
         let (code, text) = dir.run_failing(arguments);
@@ -160,7 +160,7 @@ fn errors_are_one_helpful_line_with_the_right_exit_code() {
 }
 
 #[test]
-fn corruption_exits_with_3_and_names_the_file() {
+fn command_exits_with_code_3_and_names_the_file_on_corruption() {
     let dir = Directory::new();
     dir.text(&["produce", "t"], &b"a record\n".repeat(1000));
     let log = dir.path().join("data/t-0/00000000000000000000.log");
@@ -178,7 +178,7 @@ fn corruption_exits_with_3_and_names_the_file() {
 }
 
 #[test]
-fn damaged_batch_fails_the_backup_until_the_default_repair_drops_it() {
+fn corrupt_batch_fails_backup_command_until_repair_command_drops_it() {
     let dir = Directory::new();
     let backup = dir.path().join("backup");
     let back_up = ["log", "checkpoint", backup.to_str().unwrap()];
@@ -240,7 +240,7 @@ fn queue_commands_read_while_an_application_has_the_directory_open() {
 }
 
 #[test]
-fn stats_come_from_the_metrics_file_or_else_from_the_logs() {
+fn stats_command_reads_metrics_file_if_present_and_logs_otherwise() {
     let dir = Directory::new();
     dir.text(&["produce", "t"], b"1\n2\n");
     dir.text(&["consume", "t", "--group", "g", "-n", "1"], b"");
@@ -263,7 +263,7 @@ fn stats_come_from_the_metrics_file_or_else_from_the_logs() {
 }
 
 #[test]
-fn bench_reports_three_results_and_cleans_up() {
+fn bench_command_prints_three_results_and_removes_its_temporary_files() {
     let dir = Directory::new();
     let directory = dir.path().to_str().unwrap();
     let shown = dir.text(&["bench", directory, "--size", "2MB", "--json"], b"");
@@ -327,7 +327,7 @@ fn serve_check_connects_to_the_advertised_address() {
 }
 
 #[test]
-fn serve_explains_invalid_arguments() {
+fn serve_command_explains_invalid_arguments() {
     let dir = tempfile::tempdir().unwrap();
     let rules = dir.path().join("rules");
     std::fs::write(&rules, "deny * read topic secret.*\n").unwrap();

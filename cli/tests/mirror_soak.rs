@@ -74,7 +74,7 @@ fn application(arguments: &str) {
 
 fn start(data: &Path, address: &str, life: usize) -> Child {
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "no_record_is_lost_or_duplicated_under_faults", "--nocapture"])
+        .args(["--exact", "mirror_loses_and_duplicates_no_record_under_injected_faults", "--nocapture"])
         .env(CHILD, format!("{} {address} {life}", data.display()))
         .stdout(Stdio::piped())
         .spawn()
@@ -123,7 +123,7 @@ fn inject_fault(kafka: &Kafka, application: &Child, rng: &mut SeededRng) -> &'st
 }
 
 #[test]
-fn no_record_is_lost_or_duplicated_under_faults() {
+fn mirror_loses_and_duplicates_no_record_under_injected_faults() {
     if let Some(arguments) = std::env::var_os(CHILD) {
         return application(arguments.to_str().unwrap());
     }

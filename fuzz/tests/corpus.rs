@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn every_corpus_input_passes_its_target() {
+fn every_corpus_input_passes_its_fuzz_target() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     for (target, run) in thalweg_fuzz::TARGETS {
         let mut inputs: Vec<_> =

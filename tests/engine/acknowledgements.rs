@@ -17,7 +17,7 @@ macro_rules! acknowledgement_tests {
             use super::*;
 
             #[test]
-            fn is_pending_until_fsync_and_survives_a_timeout() {
+            fn ack_is_pending_until_fsync_and_can_be_waited_on_again_after_timeout() {
                 let simulated = SimulatedBroker::with_topic(1, TopicConfig::new());
                 let $broker = &simulated.broker;
                 let $keep;
@@ -36,7 +36,7 @@ macro_rules! acknowledgement_tests {
             }
 
             #[test]
-            fn wait_timeout_is_woken_by_the_background_fsync() {
+            fn ack_wait_timeout_returns_after_background_fsync() {
                 let simulated = SimulatedBroker::with_topic(1, TopicConfig::new());
                 let $broker = &simulated.broker;
                 let $keep;
@@ -53,7 +53,7 @@ macro_rules! acknowledgement_tests {
             }
 
             #[test]
-            fn future_is_woken_by_the_background_fsync() {
+            fn awaited_ack_is_woken_by_background_fsync() {
                 let simulated = SimulatedBroker::with_topic(1, TopicConfig::new());
                 let $broker = &simulated.broker;
                 let $keep;

@@ -119,7 +119,7 @@ fn read_committed_stops_at_open_transaction_and_skips_aborted_records() {
 }
 
 #[test]
-fn commit_marker_wakes_waiters_for_the_whole_transaction() {
+fn transaction_commit_wakes_read_committed_fetches_and_share_consumers() {
     let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::with_topic(1, no_fsync());
     let (producer, partition) = (begin(&broker, "id"), broker.partition(&tp(0)).unwrap());
     write(&producer, 0, &"x".repeat(1000));
@@ -205,7 +205,7 @@ fn transactions_time_out_and_idle_transactional_ids_expire() {
 }
 
 #[test]
-fn transactional_offsets_apply_on_commit_in_log_order() {
+fn transactional_offsets_take_effect_on_commit_and_the_last_written_one_wins() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["0", "1", "2"]);
@@ -249,7 +249,7 @@ fn stale_group_member_cannot_commit_transaction() {
 }
 
 #[test]
-fn open_transaction_blocks_compaction_but_not_deletion() {
+fn open_transaction_blocks_compaction_but_not_record_or_topic_deletion() {
     let config =
         no_fsync().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
     let SimulatedBroker { broker, store, .. } = SimulatedBroker::with_topic(1, config);
@@ -276,7 +276,7 @@ fn open_transaction_blocks_compaction_but_not_deletion() {
 }
 
 #[test]
-fn aborted_transaction_is_unlisted_after_its_marker_is_compacted() {
+fn fetch_stops_listing_aborted_transaction_after_compaction_removes_its_marker() {
     let config =
         no_fsync().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
     let world = SimulatedBroker::with_topic(1, config.delete_retention(LONG));
@@ -298,7 +298,7 @@ fn aborted_transaction_is_unlisted_after_its_marker_is_compacted() {
 }
 
 #[test]
-fn send_outlasting_its_transaction_does_not_join_the_next() {
+fn send_still_pending_when_its_transaction_ends_is_not_part_of_next_transaction() {
     for (commits, creates_topic) in [(false, true), (true, true), (false, false)] {
         let world = SimulatedBroker::new(BrokerConfig::new());
         let (producer, task) = (begin(&world.broker, "id"), WakeCounter::new());
@@ -359,7 +359,7 @@ fn unreadable_partition_blocks_neither_open_nor_other_transactions() {
 }
 
 #[test]
-fn callback_triggered_by_commit_can_take_backup() {
+fn callback_run_by_transaction_commit_can_take_backup() {
     let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::with_topic(1, TopicConfig::new());
     let (producer, copies) = (begin(&broker, "id"), tempfile::tempdir().unwrap());
     let broker = Arc::new(broker);
@@ -470,14 +470,14 @@ fn transactions_are_atomic_across_power_cuts() {
 }
 
 #[test]
-fn omitting_a_transaction_sync_is_detected() {
+fn negative_control_omitting_a_transaction_fsync_fails_the_power_cut_check() {
     cut_everywhere(Some(SyncPoint::Commit)).unwrap_err();
     assert!(cut_everywhere(Some(SyncPoint::AbortedIndex)).unwrap_err().contains("index"));
 }
 
 /// Defends D25.
 #[test]
-fn commit_failing_at_any_operation_is_atomic_after_kill() {
+fn transaction_is_atomic_after_kill_whichever_disk_operation_of_its_commit_failed() {
     for count in 0.. {
         let SimulatedBroker { broker, disk, store } = with_input();
         let producer = begin(&broker, "id");
@@ -497,7 +497,7 @@ fn commit_failing_at_any_operation_is_atomic_after_kill() {
 }
 
 #[test]
-fn commit_on_full_disk_completes_later() {
+fn transaction_commit_that_fails_on_full_disk_completes_once_space_is_freed() {
     for count in 0..5 {
         let world = with_input();
         let producer = begin(&world.broker, "id");
@@ -542,7 +542,7 @@ fn transactions_are_atomic_in_backups() {
 }
 
 #[test]
-fn kafka_transaction_state_is_set_aside_and_own_state_is_recognized() {
+fn transaction_state_topic_written_by_kafka_is_renamed_stray_but_thalwegs_own_is_loaded() {
     let store = TestDir::new();
     store.open_with_topic(1, no_fsync()).close().unwrap();
     let (dir, segment) = (store.dir.path(), "__transaction_state-0/00000000000000000000.log");

@@ -30,7 +30,7 @@ fn signal_causes_clean_shutdown_and_commit() {
 }
 
 #[test]
-fn sigkill_loses_nothing_but_leaves_unclean_directory() {
+fn sigkill_loses_no_record_but_next_open_reports_unclean_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let mut example = ExampleProcess::start(dir.path());
     let printed = example.read_lines_from(0, 3);

@@ -14,7 +14,7 @@ const TOPIC: &str = "quickstart";
 const BUNDLED: &[u8] = include_bytes!("../../examples/quickstart/quickstart.log");
 
 #[test]
-fn second_run_consumes_only_its_own_records() {
+fn second_run_does_not_consume_records_of_first_run_again() {
     let workspace = Workspace::new();
     let first = workspace.run_ok::<&str>(&[]);
     assert!(first.contains("new directory"), "{first}");
@@ -117,7 +117,7 @@ fn locked_directory_error_names_process() {
 }
 
 #[test]
-fn foreign_directory_is_rejected_and_unchanged() {
+fn directory_with_unrelated_files_is_rejected_and_left_unchanged() {
     let workspace = Workspace::new();
     fs::create_dir_all(workspace.dir().join("photos")).unwrap();
     fs::write(workspace.dir().join("notes.txt"), "mine").unwrap();
@@ -130,7 +130,7 @@ fn foreign_directory_is_rejected_and_unchanged() {
 }
 
 #[test]
-fn empty_path_or_file_is_rejected_as_directory() {
+fn dir_flag_rejects_empty_path_and_regular_file() {
     let workspace = Workspace::new();
     assert_fails_with(&quickstart(&["--dir", ""]), 1, &["path", "empty"]);
     let file = workspace.file(b"mine");
@@ -184,7 +184,7 @@ fn invalid_topic_names_are_rejected() {
 }
 
 #[test]
-fn partition_count_is_validated_and_never_changed() {
+fn partitions_flag_is_validated_and_never_changes_existing_topic() {
     let workspace = Workspace::new();
     for invalid in ["0", "-1", "10001", "2147483647"] {
         assert_fails_with(&workspace.run(&["--partitions", invalid]), 1, &[invalid, "partition count"]);

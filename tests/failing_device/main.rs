@@ -67,7 +67,7 @@ fn failed_device_keeps_synced_records_and_stops_acknowledgements() {
 /// This runs only with a journal. Without one, ext4 then loses a block that `fdatasync` had confirmed, even in a plain
 /// loop of writes and syncs.
 #[test]
-fn overcommitted_device_is_detected_by_sync() {
+fn fsync_reports_error_when_thin_provisioned_device_runs_out_of_space() {
     for preallocate in [false, true] {
         let Some(device) = mount(true) else { return };
         let broker = open(&device.data(), TopicConfig::new().preallocate(preallocate));

@@ -46,7 +46,7 @@ fn push(broker: &Broker, job: &[u8], count: usize) -> thalweg::Result<()> {
 }
 
 #[test]
-fn only_unfinished_jobs_keep_their_space() {
+fn retention_deletes_finished_jobs_and_keeps_only_unfinished_ones() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
     let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
     let queue = broker.queue("jobs").unwrap();
@@ -72,7 +72,7 @@ fn only_unfinished_jobs_keep_their_space() {
 }
 
 #[test]
-fn jobs_that_wait_for_their_key_are_kept() {
+fn retention_keeps_jobs_blocked_by_an_earlier_job_with_the_same_key() {
     let dir = tempfile::tempdir().unwrap();
     let broker = SimulatedDisk::new().open_broker(dir.path(), BrokerConfig::new()).unwrap();
     let queue = broker.queue_with("jobs", QueueConfig::new().one_at_a_time_by_key()).unwrap();
@@ -85,7 +85,7 @@ fn jobs_that_wait_for_their_key_are_kept() {
 }
 
 #[test]
-fn a_second_group_and_retention_ms_keep_finished_jobs() {
+fn finished_jobs_are_not_deleted_within_retention_ms_or_while_another_group_needs_them() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
     let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
     let hour = Duration::from_secs(3600);
@@ -103,7 +103,7 @@ fn a_second_group_and_retention_ms_keep_finished_jobs() {
 }
 
 #[test]
-fn finished_jobs_of_transactions_are_freed() {
+fn retention_deletes_finished_jobs_that_were_pushed_in_transactions() {
     let dir = tempfile::tempdir().unwrap();
     let broker = SimulatedDisk::new().open_broker(dir.path(), BrokerConfig::new()).unwrap();
     let queue = broker.queue("jobs").unwrap();
@@ -121,7 +121,7 @@ fn finished_jobs_of_transactions_are_freed() {
 }
 
 #[test]
-fn a_push_reclaims_space_without_the_periodic_check() {
+fn push_on_full_disk_reclaims_space_of_finished_jobs_without_waiting_for_retention_check() {
     for is_store in [true, false] {
         let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
         let config = BrokerConfig::new().store_max_bytes(is_store.then_some(1 << 20));
@@ -137,7 +137,7 @@ fn a_push_reclaims_space_without_the_periodic_check() {
 }
 
 #[test]
-fn a_rejected_job_does_not_block_a_full_store_or_disk() {
+fn rejected_job_is_dead_lettered_and_queue_continues_after_store_or_disk_was_full() {
     for is_store in [true, false] {
         let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
         let config = BrokerConfig::new().store_max_bytes(is_store.then_some(1 << 20));
@@ -158,7 +158,7 @@ fn a_rejected_job_does_not_block_a_full_store_or_disk() {
 
 /// File creation that keeps failing simulates another program that takes every byte as soon as it is released.
 #[test]
-fn checkpoint_write_leaves_half_of_reserve() {
+fn checkpoint_write_on_full_disk_uses_at_most_half_of_disk_space_reserve() {
     const ENOSPC: i32 = 28;
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
     let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();

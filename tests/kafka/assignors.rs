@@ -21,7 +21,7 @@ const SKIPPED: i32 = 77;
 /// Members join and leave at random. With the sticky assignors, all members subscribe to the same topics, because
 /// otherwise Kafka's result is only one of several equally balanced ones.
 #[test]
-fn assignors_match_kafka_on_random_groups() {
+fn assignors_produce_same_assignments_as_kafkas_on_random_groups() {
     let mut random = random_generator();
     let (mut inputs, mut assignments) = (String::new(), Vec::new());
     let assignors: [&dyn PartitionAssignor; 4] =

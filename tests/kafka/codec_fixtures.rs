@@ -82,7 +82,7 @@ fn every_topic_compression_level_round_trips() {
 }
 
 #[test]
-fn key_partitioning_matches_kafka_fixture() {
+fn keys_map_to_same_partitions_as_recorded_from_kafka() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("keys", 12, TopicConfig::new().durability(Durability::Os)).unwrap();

@@ -67,7 +67,7 @@ fn fixture_contains_committed_aborted_and_open_transactions() {
 }
 
 #[test]
-fn both_isolation_levels_match_kafka_consumer() {
+fn both_isolation_levels_return_same_records_as_kafkas_consumer() {
     let dir = copy();
     for open in ["copied", "after a clean close"] {
         let broker = Broker::open(dir.path()).unwrap();
@@ -81,7 +81,7 @@ fn both_isolation_levels_match_kafka_consumer() {
 }
 
 #[test]
-fn reads_from_every_offset_match_kafka_consumer() {
+fn reads_from_every_offset_return_same_records_as_kafkas_consumer() {
     let dir = copy();
     let listed: Vec<_> = listed(&fixture()).into_iter().collect();
     // Reopen each time, because the first read builds the list of transactions, and it may start anywhere in the log.
@@ -189,7 +189,7 @@ fn expected(listed: &Listing, level: IsolationLevel, from: Offset) -> Vec<Offset
 
 /// Each fetch stays within one segment, as in Kafka. Transactions span segments.
 #[test]
-fn single_segment_fetches_match_kafka_consumer() {
+fn fetches_limited_to_one_segment_return_same_records_as_kafkas_consumer() {
     let dir = copy();
     let broker = Broker::open_with(dir.path(), BrokerConfig::new().fetch_cross_segments(false)).unwrap();
     for max_bytes in [1, 300, 1 << 20] {
@@ -216,7 +216,7 @@ fn single_segment_fetches_match_kafka_consumer() {
 
 /// Fetches all partitions together, with byte limits that end results at arbitrary batches.
 #[test]
-fn fetcher_matches_kafka_consumer() {
+fn multi_partition_fetcher_returns_same_offsets_as_kafkas_consumer() {
     let dir = copy();
     let broker = Broker::open(dir.path()).unwrap();
     let partitions = readable(&broker);
@@ -358,7 +358,7 @@ fn fetch_in_compaction_gap_returns_next_batch() {
 
 /// Compaction keeps empty batches at the end of a log, to preserve their offsets.
 #[test]
-fn log_can_end_in_empty_batches() {
+fn compacted_log_that_ends_in_empty_batches_can_be_fetched_and_appended_to() {
     let dir = copy();
     let topic = dir.path().join("compacted-0");
     for file in fs::read_dir(&topic).unwrap().map(|file| file.unwrap()) {
@@ -398,7 +398,7 @@ fn log_can_end_in_empty_batches() {
 
 /// Compaction removes aborted records, keeps those of open transactions, and keeps markers while they are needed.
 #[test]
-fn compaction_of_kafka_transactions_matches_model() {
+fn compacting_kafkas_transactional_logs_keeps_same_records_as_reference_model() {
     let dir = copy();
     assert!(cleaned::compact(dir.path()) > 50);
 }

@@ -37,12 +37,12 @@ const CASE: &str = "THALWEG_TEST_CASE";
 const DIRECTORY: &str = "THALWEG_TEST_DIRECTORY";
 
 #[test]
-fn satisfied_fetch_makes_no_system_call() {
+fn fetch_of_available_records_makes_no_system_call() {
     assert_no_syscall_or_allocation("fetch");
 }
 
 #[test]
-fn satisfied_fetch_future_makes_no_system_call() {
+fn async_fetch_of_available_records_makes_no_system_call() {
     assert_no_syscall_or_allocation("future");
 }
 
@@ -52,7 +52,7 @@ fn decoding_records_makes_no_system_call() {
 }
 
 #[test]
-fn harness_detects_system_calls() {
+fn test_harness_detects_system_calls() {
     for case in ["control: gettid", "control: segment", "control: wait"] {
         let Some(child_output) = child_output(case) else { return };
         assert!(!child_output.contains("silent"), "{case}: {child_output}");
@@ -81,7 +81,7 @@ fn assert_no_syscall_or_allocation(case: &str) {
 fn child_output(case: &str) -> Option<String> {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child", "--nocapture", "--test-threads=1"])
+        .args(["--exact", "entry_point_of_child_process_for_seccomp_tests", "--nocapture", "--test-threads=1"])
         .env(CASE, case)
         .env(DIRECTORY, dir.path())
         .output()
@@ -97,7 +97,7 @@ fn child_output(case: &str) -> Option<String> {
 
 /// The entry point of the child process. Does nothing in a normal test run.
 #[test]
-fn child() {
+fn entry_point_of_child_process_for_seccomp_tests() {
     let (Ok(case), Some(dir)) = (std::env::var(CASE), std::env::var_os(DIRECTORY)) else { return };
     let (_broker, partition) = open(Path::new(&dir));
     let tid = &AtomicI32::new(0);

@@ -42,7 +42,7 @@ const KILL: u32 = libc::SECCOMP_RET_KILL_PROCESS;
 const EPERM: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
 
 #[test]
-fn allow_list_is_part_of_the_system_service_set() {
+fn allowed_syscalls_are_subset_of_systemd_system_service_set() {
     fn expand(set: &str) -> Option<Vec<String>> {
         let output = Command::new("systemd-analyze").args(["syscall-filter", set]).output().ok()?;
         let mut calls = Vec::new();
@@ -59,7 +59,7 @@ fn allow_list_is_part_of_the_system_service_set() {
 }
 
 #[test]
-fn library_works_under_the_system_service_filter() {
+fn library_works_under_seccomp_filter_for_systemd_system_service_set() {
     for action in [KILL, EPERM] {
         let dir = directory();
         for case in ["write and die", "recover"] {
@@ -70,7 +70,7 @@ fn library_works_under_the_system_service_filter() {
 }
 
 #[test]
-fn filter_stops_a_call_outside_the_set() {
+fn seccomp_filter_blocks_syscall_outside_allow_list() {
     let dir = directory();
     let Some(killed) = run_filtered("mincore", dir.path(), KILL) else { return };
     assert_eq!(killed.status.signal(), Some(libc::SIGSYS));
@@ -79,7 +79,7 @@ fn filter_stops_a_call_outside_the_set() {
 }
 
 #[test]
-fn maps_leave_half_of_limited_address_space_to_allocator() {
+fn segment_mmaps_leave_half_of_limited_address_space_to_allocator() {
     assert_finished("address space", &command("address space", directory().path()).output().unwrap());
 }
 
@@ -90,7 +90,10 @@ fn directory() -> tempfile::TempDir {
 
 fn command(case: &str, dir: &Path) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "restricted_host::child", "--nocapture"]).env(CASE, case).env(DIRECTORY, dir);
+    command
+        .args(["--exact", "restricted_host::entry_point_of_child_process_for_restricted_host_tests", "--nocapture"])
+        .env(CASE, case)
+        .env(DIRECTORY, dir);
     command.env("MALLOC_ARENA_MAX", "2"); // glibc reserves 64 MiB for each arena
     command
 }
@@ -128,7 +131,7 @@ fn run_filtered(case: &str, dir: &Path, action: u32) -> Option<Output> {
 
 /// The entry point of the child process. Does nothing in a normal test run.
 #[test]
-fn child() {
+fn entry_point_of_child_process_for_restricted_host_tests() {
     let (Ok(case), Some(dir)) = (std::env::var(CASE), std::env::var_os(DIRECTORY)) else { return };
     let dir = Path::new(&dir);
     match case.as_str() {

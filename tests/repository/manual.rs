@@ -30,7 +30,7 @@ fn every_link_resolves() {
 }
 
 #[test]
-fn links_txt_has_no_duplicate_or_unused_label() {
+fn manual_link_list_has_no_duplicate_or_unused_label() {
     let used: BTreeSet<_> = pages().iter().flat_map(|path| Page::read(path).labels).collect();
     let defined: BTreeSet<_> = Page::parse(RUSTDOC_LINKS).definitions.into_keys().collect();
     let unused: Vec<_> = defined.difference(&used).collect();

@@ -16,7 +16,7 @@ const EXEMPT_FOLDERS: &[&str] = &["tests/long/power_cut/", "tests/long/failing_d
 type PromisesByTest = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
-fn manual_sync_table_matches_sync_points() {
+fn table_of_fsyncs_in_manual_matches_sync_points_in_code() {
     let rows = table(MANUAL, "Every sync");
     let found = rows.iter().map(|row| (row[0].trim_matches('`').to_owned(), row[1].clone()));
     let engine = SyncPoint::ALL.iter().map(|point| (point.to_string(), point.reason().to_owned()));
@@ -27,13 +27,13 @@ fn manual_sync_table_matches_sync_points() {
 }
 
 #[test]
-fn every_promise_lists_tests_that_declare_it() {
+fn every_guarantee_in_manual_lists_tests_that_refer_back_to_it() {
     let wrong = find_inconsistencies(MANUAL, &sources());
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
-fn promise_checker_detects_each_inconsistency() {
+fn checker_of_documented_guarantees_detects_each_inconsistency() {
     let manual = |promise: &str, row: &str| {
         format!("## The promises\n- **D1** It keeps.\n{promise}## Tests that defend them\n|p|t|\n|---|---|\n{row}")
     };

@@ -157,7 +157,7 @@ fn scram_rejects_a_wrong_proof_without_revealing_which_users_exist() {
 }
 
 #[test]
-fn authentication_timeout_request_size_limit_and_session_expiry_close_connections() {
+fn connection_closes_on_login_timeout_oversized_request_before_login_or_session_expiry() {
     let (files, soon) = (AccessFiles::new(""), Duration::from_millis(100));
     let short_timeout = serve(files.with_passwords().authentication_timeout(soon));
     let mut talker = WireClient::to(&short_timeout);
@@ -385,7 +385,7 @@ fn waiting_requests_fail_after_their_permission_or_user_is_removed() {
 }
 
 #[test]
-fn quoted_acl_name_is_literal_and_removing_a_ca_closes_its_connections() {
+fn wildcard_in_quoted_acl_name_is_literal_and_removing_a_ca_disconnects_its_clients() {
     let files =
         AccessFiles::new("allow \"a\"* all topic t\nallow \"*.edge,1\" all topic *\ndeny \"*.edge,1\" all topic t");
     let names = [("server", "server"), ("alice", "alice"), ("edge", "*.edge,1")];

@@ -79,7 +79,7 @@ fn idle_stalled_and_non_reading_clients_are_disconnected() {
 }
 
 #[test]
-fn producers_share_a_small_memory_pool_and_announced_sizes_reserve_nothing() {
+fn producers_succeed_with_small_memory_pool_while_other_clients_send_only_request_headers() {
     let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
     let mut halves: Vec<_> = (0..20).map(|_| WireClient::to(&server)).collect();
     halves.iter_mut().for_each(|wire| wire.0.write_all(&[1, 0, 0, 0, 0, 0, 0, 9]).unwrap());
@@ -92,7 +92,7 @@ fn producers_share_a_small_memory_pool_and_announced_sizes_reserve_nothing() {
 }
 
 #[test]
-fn stalled_requests_and_requests_queued_after_a_fetch_do_not_starve_producers() {
+fn half_sent_requests_and_requests_queued_behind_waiting_fetch_do_not_starve_producers() {
     let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
     server.broker().create_topic("quiet", 1, Default::default()).unwrap();
     let request = produce("t", &batch(&vec![1; 900_000]));
@@ -163,7 +163,7 @@ fn single_byte_mutations_of_requests_never_panic_the_server() {
 }
 
 #[test]
-fn long_topic_name_is_processed_once_not_per_partition() {
+fn requests_with_huge_topic_name_and_many_partitions_do_not_time_out() {
     // If the name were processed once per partition, these requests would exceed the client's timeout.
     let server = serve(ServerConfig::new());
     let (mut wire, name, numbers) = (WireClient::to(&server), "x".repeat(3_500_000), 0..10_000);

@@ -206,7 +206,7 @@ fn consumer_protocol_divides_partitions_between_local_and_remote_members() {
 }
 
 #[test]
-fn group_limits_member_size_regex_size_and_member_count() {
+fn group_join_is_rejected_for_oversized_metadata_complex_regex_or_too_many_members() {
     let server = serve(ServerConfig::new());
     let (mut wire, mut huge) = (WireClient::to(&server), join("g"));
     huge.protocols[0].metadata = vec![0; 1 << 20].into();
@@ -237,7 +237,7 @@ fn member_memory_limit_rejects_large_members_but_admits_small_ones() {
 }
 
 #[test]
-fn negative_offset_is_applied_in_order_within_its_commit() {
+fn last_entry_wins_when_offset_commit_has_negative_and_valid_offset_for_one_partition() {
     let server = serve(ServerConfig::new());
     let mut wire = WireClient::to(&server);
     for offsets in [[-1, 5], [6, -1]] {

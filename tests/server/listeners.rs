@@ -8,7 +8,7 @@ use thalweg::server::{Server, ServerConfig};
 use crate::wire::*;
 
 #[test]
-fn unsupported_api_versions_request_gets_the_supported_range() {
+fn api_versions_request_with_unsupported_version_gets_the_supported_version_range() {
     let server = serve(ServerConfig::new());
     let mut wire = WireClient::to(&server);
     wire.0.write_all(&with_size_prefix(b"\0\x12\0\x05\0\0\0\x01 not read")).unwrap();

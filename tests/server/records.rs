@@ -21,7 +21,7 @@ pub(crate) fn list_offset(topic: &str, timestamp: i64) -> k::ListOffsetsRequestD
 }
 
 #[test]
-fn fetch_returns_the_files_bytes_for_every_produce_and_fetch_version() {
+fn fetch_returns_exact_segment_file_bytes_for_every_produce_and_fetch_api_version() {
     let (server, batch) = (serve(ServerConfig::new()), batch(&[7; 200_000]));
     let mut wire = WireClient::to(&server); // skips ApiVersions, as kafkajs does
     for (offset, version) in (0..).zip(3..=12) {
@@ -140,7 +140,7 @@ fn invalid_batches_get_kafkas_error_codes() {
 }
 
 #[test]
-fn full_directory_rejects_or_evicts_according_to_its_policy() {
+fn produce_at_store_limit_is_rejected_or_evicts_old_records_depending_on_store_full_policy() {
     let request = produce("t", &batch(&[1; 200_000]));
     for (policy, code) in [("refuse", Code::KafkaStorageError), ("drop-oldest", Code::None)] {
         let config =

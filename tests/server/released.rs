@@ -28,7 +28,7 @@ fn setting(wire: &mut WireClient, group: &str, key: &str) -> String {
 }
 
 #[test]
-fn stored_settings_of_share_groups_still_apply() {
+fn share_group_settings_stored_by_earlier_release_still_apply() {
     for name in ["closed", "killed"] {
         let dir = tempfile::tempdir().unwrap();
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/thalweg-3c85d3d");
@@ -51,7 +51,7 @@ fn stored_settings_of_share_groups_still_apply() {
 
 /// `tests/released` checks keys one at a time, but these are valid only together.
 #[test]
-fn tls_and_topic_keys_are_still_accepted() {
+fn tls_and_topic_default_config_keys_of_earlier_release_are_still_accepted() {
     for (name, auth) in [("requested", ClientAuth::Requested), ("required", ClientAuth::Required)] {
         let files = [("ssl.certificate.location", "a"), ("ssl.key.location", "b"), ("ssl.ca.location", "c")];
         let properties = files.into_iter().chain([("ssl.client.auth", name), ("topic.retention.ms", "-1")]);

@@ -433,7 +433,7 @@ fn acknowledgements_and_settings_survive_a_restart() {
 }
 
 #[test]
-fn local_members_settings_apply_to_remote_members_that_joined_earlier() {
+fn share_settings_of_in_process_consumer_apply_to_remote_members_that_joined_earlier() {
     let server = with_records(3);
     let mut a = RemoteShareMember::join(&server, "a");
     for (key, value) in [
@@ -454,7 +454,7 @@ fn local_members_settings_apply_to_remote_members_that_joined_earlier() {
 }
 
 #[test]
-fn local_members_settings_apply_to_a_remote_member_after_a_restart() {
+fn share_settings_of_in_process_consumer_apply_to_remote_member_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     for is_first_life in [true, false] {
         let broker = Broker::open(dir.path()).unwrap();

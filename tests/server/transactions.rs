@@ -124,7 +124,7 @@ fn stable_offsets(wire: &mut WireClient) -> (i64, Vec<i64>) {
 }
 
 #[test]
-fn records_and_offsets_stay_unstable_until_end_txn_in_every_version_with_recompression() {
+fn transactional_records_and_offsets_stay_unstable_until_end_txn_in_every_api_version() {
     let server = serve(ServerConfig::new());
     server.broker().alter_topic("t", TopicConfig::new().compression_type(Compression::Lz4)).unwrap();
     let (mut writer, mut wire, mut offset) =
@@ -172,7 +172,7 @@ fn writes_outside_a_transaction_or_by_a_fenced_producer_are_rejected() {
 }
 
 #[test]
-fn a_restored_backup_aborts_open_transactions_and_the_producer_continues() {
+fn restoring_backup_aborts_open_transaction_and_producer_can_start_a_new_one() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("data");
     let start = || {
@@ -242,7 +242,7 @@ fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gon
 }
 
 #[test]
-fn transactional_records_are_durable_when_acknowledged_in_an_os_topic() {
+fn transactional_records_are_synced_before_acknowledgement_even_with_os_durability() {
     let server = serve(ServerConfig::new());
     server.broker().alter_topic("t", TopicConfig::new().durability(thalweg::Durability::Os)).unwrap();
     let (mut writer, local) = (

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratios_are_computed_within_each_repetition() {
+    fn throughput_ratios_compare_engines_within_the_same_repetition() {
         let mut report = Report::default();
         for (engine, figures) in [("bare loop", [10.0, 1000.0, 40.0]), ("thalweg", [5.0, 100.0, 30.0])] {
             for figure in figures {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn shorter_time_ranks_higher() {
+    fn engine_with_shorter_duration_ranks_higher_in_report() {
         let mut report = Report::default();
         for (engine, millis) in [("bare loop", 10.0), ("thalweg", 5.0), ("redb", 2.0)] {
             report.add(engine, "open".to_owned(), Unit::Millis, millis);

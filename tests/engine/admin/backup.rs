@@ -82,7 +82,7 @@ fn backup_survives_deletion_of_source_segments() {
 }
 
 #[test]
-fn backup_preserves_empty_log_and_log_start() {
+fn backup_preserves_log_start_and_end_offsets_even_of_empty_log() {
     for deleted in [0, 23, 50] {
         let store = TestDir::new();
         let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(700));
@@ -131,7 +131,7 @@ impl Drop for StopOnDrop<'_> {
 
 /// Defends D17.
 #[test]
-fn backup_under_load_is_prefix_that_covers_its_commits() {
+fn backup_during_appends_is_prefix_of_log_and_no_committed_offset_exceeds_its_end() {
     for durability in [Durability::Os, Durability::Fsync] {
         let store = TestDir::new();
         let config = TopicConfig::new().durability(durability).internal_segment_bytes(10_000).index_interval_bytes(200);
@@ -194,7 +194,7 @@ fn backup_under_load_is_prefix_that_covers_its_commits() {
 }
 
 #[test]
-fn backup_preserves_log_end_after_offset_gap() {
+fn backup_preserves_log_end_offset_when_log_ends_in_offset_gap() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     send_each(&broker, (0..3).map(value));

@@ -54,7 +54,7 @@ fn metrics_file_tracks_topics_groups_and_queues() {
 }
 
 #[test]
-fn appended_bytes_counts_only_appends_since_open() {
+fn appended_bytes_metric_counts_only_appends_since_broker_was_opened() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     assert_eq!(broker.stats().appended_bytes, 0);
@@ -67,7 +67,7 @@ fn appended_bytes_counts_only_appends_since_open() {
 }
 
 #[test]
-fn stale_metrics_file_is_removed() {
+fn metrics_file_of_earlier_run_is_removed_when_metrics_file_is_disabled() {
     let store = TestDir::new();
     store.open().close().unwrap();
     fs::write(file(&store), "old 1\n").unwrap();

@@ -42,7 +42,7 @@ fn stats_count_topics_partitions_segments_and_bytes() {
 }
 
 #[test]
-fn pinned_bytes_are_released_with_last_reader() {
+fn deleted_segments_count_as_pinned_bytes_until_last_reader_is_dropped() {
     if skip_without_mmap() {
         return;
     }
@@ -72,7 +72,7 @@ fn pinned_bytes_are_released_with_last_reader() {
 }
 
 #[test]
-fn evicted_map_with_live_slice_counts_as_pinned() {
+fn deleted_segment_in_use_counts_as_pinned_bytes_after_eviction_from_mmap_cache() {
     if skip_without_mmap() {
         return;
     }
@@ -98,7 +98,7 @@ fn evicted_map_with_live_slice_counts_as_pinned() {
 }
 
 #[test]
-fn fetched_records_of_deleted_topic_are_pinned_until_dropped() {
+fn deleted_topic_counts_as_pinned_bytes_until_its_fetched_records_are_dropped() {
     if skip_without_mmap() {
         return;
     }

@@ -51,7 +51,7 @@ fn altered_config_applies_immediately_and_survives_restart() {
 }
 
 #[test]
-fn retention_and_cleanup_policy_follow_altered_config() {
+fn altering_topic_config_changes_its_retention_and_cleanup_policy() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(500));
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
@@ -65,7 +65,7 @@ fn retention_and_cleanup_policy_follow_altered_config() {
 
 /// Defends D5.
 #[test]
-fn ack_meets_topic_durability_at_completion_time() {
+fn pending_send_is_acknowledged_with_topic_durability_raised_after_the_send() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let producer = producer(&broker);
@@ -155,7 +155,7 @@ fn directories_of_interrupted_create_partitions_are_removed() {
 }
 
 #[test]
-fn deleted_topic_invalidates_handles_and_offsets_and_frees_its_name() {
+fn topic_deletion_invalidates_partition_handles_and_committed_offsets_and_frees_the_name() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync().internal_segment_bytes(500));
     let id = broker.topic("t").unwrap().id();
@@ -193,7 +193,7 @@ fn deleted_topic_invalidates_handles_and_offsets_and_frees_its_name() {
 }
 
 #[test]
-fn open_batch_is_not_written_to_recreated_topic() {
+fn unsent_batch_for_deleted_topic_is_not_written_to_recreated_topic() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let producer = broker.producer(ProducerConfig::new().linger(LONG).max_block(Duration::ZERO)).unwrap();
@@ -263,7 +263,7 @@ fn consumer_position_does_not_carry_over_to_recreated_topic() {
 }
 
 #[test]
-fn topic_deletion_fails_assigned_poll_but_not_subscribed_poll() {
+fn topic_deletion_fails_poll_of_manually_assigned_consumer_but_not_of_subscriber() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let [mut assigned, mut subscribed] = ["g", "h"].map(|group| consumer(&broker, group));
@@ -349,7 +349,7 @@ fn topic_with_longest_name_can_be_deleted() {
 }
 
 #[test]
-fn kafka_delete_directories_are_removed_and_future_and_stray_ignored() {
+fn open_removes_directories_with_kafka_delete_suffix_and_ignores_future_and_stray_suffixes() {
     let store = TestDir::new();
     store.open_with_topic(1, no_fsync()).close().unwrap();
     let unique = "0123456789abcdef0123456789abcdef";
@@ -365,7 +365,7 @@ fn kafka_delete_directories_are_removed_and_future_and_stray_ignored() {
 }
 
 #[test]
-fn empty_kafka_topic_is_adopted() {
+fn empty_topic_directories_written_by_kafka_are_imported_on_open() {
     let store = TestDir::new();
     store.open().close().unwrap();
     for number in 0..2 {

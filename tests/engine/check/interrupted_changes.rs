@@ -46,7 +46,7 @@ fn copy_dir(from: PathBuf, to: PathBuf) {
 }
 
 #[test]
-fn repair_leaves_interrupted_segment_swap_to_recovery() {
+fn repair_defers_interrupted_segment_swap_to_next_open() {
     for ending in [".swap", ".cleaned", ".deleted"] {
         let store = store(1);
         let second = log(bases(&store.file(""))[1]);
@@ -90,7 +90,7 @@ fn verify_reports_corrupt_swap_file_as_error() {
 }
 
 #[test]
-fn verify_finds_corruption_next_to_swap_file() {
+fn verify_finds_corrupt_segment_despite_interrupted_swap_of_another_segment() {
     let store = store(1);
     let bases = bases(&store.file(""));
     fs::rename(store.file(&log(bases[1])), store.file(&format!("{}.swap", log(bases[1])))).unwrap();
@@ -102,7 +102,7 @@ fn verify_finds_corruption_next_to_swap_file() {
 }
 
 #[test]
-fn verify_reports_half_created_or_half_deleted_topic_as_note() {
+fn verify_reports_half_created_or_half_deleted_topic_with_note_severity() {
     for state in ["creating", "deleting"] {
         let store = store(2);
         store.set_topic_state(state);
@@ -121,7 +121,7 @@ fn verify_reports_half_created_or_half_deleted_topic_as_note() {
 }
 
 #[test]
-fn extra_partition_directory_is_note_if_empty_and_warning_otherwise() {
+fn verify_reports_extra_partition_directory_as_note_if_empty_and_as_warning_otherwise() {
     let store = store(1);
     let (old, added) = (store.dir.path().join("t-0"), store.dir.path().join("t-1"));
     fs::create_dir(&added).unwrap();
@@ -135,7 +135,7 @@ fn extra_partition_directory_is_note_if_empty_and_warning_otherwise() {
 }
 
 #[test]
-fn emptied_partition_is_data_loss_until_repair_accepts_it() {
+fn emptied_partition_directory_is_an_error_until_repaired_with_accept_loss() {
     let store = store(2);
     fs::remove_dir_all(store.dir.path().join("t-0")).unwrap();
     fs::create_dir(store.dir.path().join("t-0")).unwrap();
@@ -158,7 +158,7 @@ fn emptied_partition_is_data_loss_until_repair_accepts_it() {
 }
 
 #[test]
-fn delete_topic_fails_if_stray_log_would_be_adopted_again() {
+fn delete_topic_fails_if_extra_partition_directory_would_revive_topic_on_next_open() {
     let store = store(1);
     copy_dir(store.dir.path().join("t-0"), store.dir.path().join("t-3"));
     let broker = store.open();

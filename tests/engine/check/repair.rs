@@ -106,7 +106,7 @@ fn repair_of_intact_directory_does_nothing() {
 }
 
 #[test]
-fn cut_damage_truncates_at_corrupt_batch_and_quarantines_rest() {
+fn repair_with_cut_damage_truncates_log_at_corrupt_batch_and_quarantines_rest() {
     let store = store();
     let (log, segments) = (logs(&store)[2].clone(), logs(&store).len());
     let broker = store.open();
@@ -144,7 +144,7 @@ fn cut_damage_truncates_at_corrupt_batch_and_quarantines_rest() {
 }
 
 #[test]
-fn cut_damage_keeps_all_records_before_any_corruption() {
+fn repair_with_cut_damage_keeps_all_records_before_the_corrupt_batch() {
     let options = RepairOptions::new().cut_damage(true);
     for segment in 0..8 {
         for byte in [7, 11, 16, 30, 98 * 3 + 8, 98 * 7 - 1] {
@@ -164,7 +164,7 @@ fn cut_damage_keeps_all_records_before_any_corruption() {
 }
 
 #[test]
-fn repair_of_missing_segment_truncates_log_or_moves_its_start() {
+fn repair_truncates_log_at_missing_middle_segment_and_raises_log_start_past_missing_first_one() {
     let store = store();
     let log = logs(&store)[2].clone();
     fs::remove_file(&log).unwrap();
@@ -185,7 +185,7 @@ fn repair_of_missing_segment_truncates_log_or_moves_its_start() {
 }
 
 #[test]
-fn accept_loss_accepts_log_shorter_than_recovery_point() {
+fn repair_with_accept_loss_makes_log_shorter_than_its_recovery_point_usable() {
     let store = store();
     let last = logs(&store).pop().unwrap();
     let content = fs::read(&last).unwrap();
@@ -201,7 +201,7 @@ fn accept_loss_accepts_log_shorter_than_recovery_point() {
 }
 
 #[test]
-fn accept_loss_restarts_missing_log_at_its_start_offset() {
+fn repair_with_accept_loss_recreates_missing_log_empty_at_its_start_offset() {
     for keep in [1, 0] {
         let store = store();
         let broker = store.open();
@@ -254,7 +254,7 @@ fn repair_removes_corrupt_index_files() {
 }
 
 #[test]
-fn rebuild_topics_rewrites_corrupt_topic_file() {
+fn repair_with_rebuild_topics_rewrites_corrupt_topic_file() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync());
     send_each(&broker, (0..5).map(value));
@@ -281,7 +281,7 @@ fn rebuild_topics_rewrites_corrupt_topic_file() {
 }
 
 #[test]
-fn truncate_to_works_at_any_offset() {
+fn repair_can_truncate_log_to_any_offset() {
     for offset in [0, 1, 6, 7, 8, 33, COUNT - 1, COUNT, COUNT + 1] {
         let store = store();
         let report = run(&store, &RepairOptions::new().truncate_to(tp(0), offset));
@@ -293,7 +293,7 @@ fn truncate_to_works_at_any_offset() {
 }
 
 #[test]
-fn truncate_to_rounds_down_to_batch_and_restarts_below_log_start() {
+fn truncate_to_rounds_down_to_batch_boundary_and_empties_log_if_below_log_start() {
     use thalweg::{ProducerConfig, ProducerRecord};
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(700));
@@ -337,7 +337,7 @@ fn repair_rejects_open_directory_unknown_partition_and_negative_offset() {
 }
 
 #[test]
-fn truncate_to_succeeds_only_at_or_before_corruption() {
+fn truncate_to_succeeds_only_for_offset_at_or_before_corrupt_batch() {
     for (segment, back, end) in [(2, 5, None), (2, 0, None), (2, -1, Some(1))] {
         let store = store();
         let log = logs(&store)[segment].clone();
@@ -367,7 +367,7 @@ fn unrepairable_segment_does_not_block_repair_of_other_partitions() {
 }
 
 #[test]
-fn truncate_to_past_log_end_keeps_log_start() {
+fn truncate_to_offset_past_log_end_leaves_log_start_unchanged() {
     let store = store();
     let broker = store.open();
     broker.partition(&tp(0)).unwrap().delete_records(20).unwrap();
@@ -384,7 +384,7 @@ fn truncate_to_past_log_end_keeps_log_start() {
 }
 
 #[test]
-fn repair_leaves_topic_file_of_newer_version_alone() {
+fn repair_does_not_modify_topic_file_with_newer_format_version() {
     let store = store();
     let file = store.dir.path().join("t.topic");
     let text = fs::read_to_string(&file).unwrap();

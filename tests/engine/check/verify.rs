@@ -65,7 +65,7 @@ fn intact_directory_has_no_findings() {
 }
 
 #[test]
-fn verify_rejects_open_and_foreign_directories() {
+fn verify_rejects_locked_directory_and_directory_that_is_not_a_data_directory() {
     let store = store(1);
     let broker = store.open();
     let error = verify(store.dir.path()).unwrap_err();
@@ -239,7 +239,7 @@ fn verify_reports_any_missing_segment() {
 }
 
 #[test]
-fn torn_tail_past_recovery_point_is_warning_that_predicts_truncation() {
+fn verify_warns_of_torn_tail_past_recovery_point_and_predicts_bytes_truncated_on_open() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();

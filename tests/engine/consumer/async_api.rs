@@ -93,7 +93,7 @@ fn close_async_runs_commit_callbacks_before_revoking_partitions() {
 
 /// The members run on one thread, so neither may block while it waits for the other.
 #[test]
-fn members_on_one_thread_rebalance_without_blocking() {
+fn group_members_polled_async_on_one_thread_rebalance_without_blocking() {
     on_every_executor(2, |broker| async move {
         let (mut one, mut other) = (consumer(&broker, "g"), consumer(&broker, "g"));
         one.subscribe(&["t"]).unwrap();
@@ -137,7 +137,7 @@ fn cancelled_async_poll_loses_no_records() {
 /// Dropping a `next()` future does not notify the stream, so its pending wait must notice later changes to the
 /// consumer.
 #[test]
-fn pending_stream_sees_seek_pause_and_subscription_changes() {
+fn pending_consumer_stream_reacts_to_seek_pause_and_subscription_changes() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     broker.create_topic("u", 1, no_fsync()).unwrap();
@@ -244,7 +244,7 @@ fn mock_consumer_supports_async_api() {
 }
 
 #[test]
-fn consumer_futures_are_send() {
+fn consumer_futures_implement_send() {
     fn is_send(_: &impl Send) {}
     fn is_stream(_: &impl Stream) {}
     let store = TestDir::new();

@@ -217,7 +217,7 @@ impl FaultScenario {
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 #[test]
-fn panicking_callback_affects_no_other_consumer_and_is_recoverable() {
+fn consumer_recovers_from_panicking_callback_and_other_consumers_are_unaffected() {
     for_each_callback_site(|protocol, site| {
         let FaultScenario { functions, mut faulty, mut same_group, mut other_group, simulated: _simulated } =
             FaultScenario::new(protocol, site, None);
@@ -245,7 +245,7 @@ fn panicking_callback_affects_no_other_consumer_and_is_recoverable() {
 }
 
 #[test]
-fn blocked_callback_evicts_only_its_consumer() {
+fn consumer_blocked_in_callback_is_evicted_from_group_while_other_consumers_continue() {
     for_each_callback_site(|protocol, site| {
         let FaultScenario { functions, mut faulty, mut same_group, mut other_group, simulated } =
             FaultScenario::new(protocol, site, Some(Mutex::new(())));
@@ -285,7 +285,7 @@ impl PartitionAssignor for FixedAssignor {
 }
 
 #[test]
-fn invalid_custom_assignment_fails_poll() {
+fn invalid_assignment_from_custom_assignor_fails_poll() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     for (assigned, reason) in [
         (vec![], "0 assignments for 1 members"),

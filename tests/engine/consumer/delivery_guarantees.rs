@@ -61,7 +61,7 @@ fn records_after_last_commit_are_redelivered() {
 }
 
 #[test]
-fn auto_commit_loses_records_passed_to_unfinished_worker() {
+fn auto_commit_loses_records_still_being_processed_by_worker_when_consumer_dies() {
     let simulated = with_records(12);
     let mut first = subscribed(&simulated.broker, automatic());
     assert_eq!(poll(&mut first).len(), 12); // passed to a worker that never finishes
@@ -116,7 +116,7 @@ fn close_commits_unprocessed_records_unless_consumer_seeks_back() {
 }
 
 #[test]
-fn results_keyed_by_offset_deduplicate_redelivered_records() {
+fn storing_results_by_offset_deduplicates_redelivered_records() {
     let simulated = with_records(6);
     let mut stored = BTreeMap::new();
     let store = |consumer: &mut Consumer, stored: &mut BTreeMap<_, _>, count: usize| {
@@ -162,7 +162,7 @@ fn manually_assigned_consumers_in_one_group_overwrite_commits() {
 }
 
 #[test]
-fn naive_async_commit_retry_moves_offset_backwards() {
+fn retrying_failed_async_commit_after_newer_commit_moves_committed_offset_backwards() {
     let simulated = with_records(1);
     let mut consumer = simulated.broker.consumer(manual()).unwrap(); // unassigned, or it would notice that the topic was recreated
     let old = vec![(tp(0), 2000.into())];

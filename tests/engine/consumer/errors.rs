@@ -5,21 +5,21 @@
 //! | consumer | InvalidConfig, IllegalArgument, InvalidGroupId | consumer::errors::inconsistent_consumer_config_is_rejected |
 //! | poll | IllegalState | consumer::poll::subscribe_and_assign_are_mutually_exclusive |
 //! | poll | InvalidTopic | consumer::errors::invalid_topic_name_is_reported_and_other_topics_are_read |
-//! | poll | NoOffsetForPartition | consumer::errors::poll_lists_partitions_without_offset_or_reset_policy |
+//! | poll | NoOffsetForPartition | consumer::errors::poll_error_lists_partitions_without_offset_when_auto_offset_reset_is_none |
 //! | poll | OffsetOutOfRange | consumer::poll::out_of_range_position_is_reset_or_fails |
 //! | poll | LogTruncation | consumer::seek::truncation_without_reset_policy_returns_log_truncation |
 //! | poll | CorruptRecord | consumer::poll::corrupt_batch_fails_poll_after_preceding_records_until_skipped |
 //! | poll | UnknownTopicOrPartition | consumer::errors::deleted_assigned_partition_fails_every_poll_and_commit |
 //! | poll | RecordDeserialization | typed::consumer::deserialization_error_follows_preceding_records_and_repeats_until_seek |
 //! | poll | GroupMaxSizeReached | groups::membership::join_beyond_group_max_size_is_rejected |
-//! | poll | InconsistentGroupProtocol | consumer::errors::member_without_common_assignor_is_rejected, groups::consumer_protocol::group_protocol_can_change_only_while_group_is_empty |
+//! | poll | InconsistentGroupProtocol | consumer::errors::member_sharing_no_assignor_with_its_group_is_rejected, groups::consumer_protocol::group_protocol_can_change_only_while_group_is_empty |
 //! | poll | InvalidSessionTimeout | consumer::errors::session_timeout_outside_broker_range_is_rejected |
 //! | poll | UnsupportedAssignor | consumer::errors::unknown_server_side_assignor_is_rejected |
 //! | poll | FencedInstanceId | groups::rebalance::duplicate_instance_id_permanently_fences_older_member |
 //! | poll | UnreleasedInstanceId | groups::membership::static_member_rejoining_within_session_keeps_partitions |
-//! | poll | CallbackFailed | groups::rebalance::listener_error_or_panic_fails_one_poll_and_keeps_assignment, groups::consumer_protocol::failed_listener_is_called_again_and_can_commit_on_revocation, consumer::callbacks::invalid_custom_assignment_fails_poll |
+//! | poll | CallbackFailed | groups::rebalance::listener_error_or_panic_fails_one_poll_and_keeps_assignment, groups::consumer_protocol::rebalance_listener_that_failed_is_called_again_and_can_commit_on_revocation, consumer::callbacks::invalid_assignment_from_custom_assignor_fails_poll |
 //! | poll | Wakeup | consumer::wakeup::wakeup_interrupts_blocked_poll_once |
-//! | poll | Closed | consumer::poll::broker_close_fails_blocked_poll |
+//! | poll | Closed | consumer::poll::closing_broker_makes_blocked_poll_return_error |
 //! | subscribe | IllegalState, IllegalArgument | consumer::poll::subscribe_and_assign_are_mutually_exclusive |
 //! | subscribe | InvalidGroupId | groups::commits::invalid_commit_is_rejected_and_changes_nothing |
 //! | subscribe | InvalidTopic | consumer::errors::invalid_topic_name_is_reported_and_other_topics_are_read |
@@ -28,7 +28,7 @@
 //! | enforce_rebalance | IllegalState | groups::rebalance::enforce_rebalance_takes_effect_only_in_classic_group |
 //! | group_metadata | InvalidGroupId | groups::rebalance::group_metadata_reports_member_id_and_generation |
 //! | assign | IllegalState, UnknownTopicOrPartition | consumer::poll::subscribe_and_assign_are_mutually_exclusive |
-//! | unsubscribe, close | CallbackFailed | consumer::errors::listener_error_on_close_is_returned_and_member_leaves |
+//! | unsubscribe, close | CallbackFailed | consumer::errors::close_returns_rebalance_listener_error_and_still_leaves_group |
 //! | close | CommitFailed | consumer::errors::close_returns_first_error |
 //! | commit_sync | CommitFailed | groups::membership::member_exceeding_max_poll_interval_leaves_despite_heartbeats |
 //! | commit_sync | RebalanceInProgress | consumer::errors::commit_during_rebalance_fails_and_succeeds_afterwards |
@@ -36,21 +36,21 @@
 //! | commit_sync | InvalidGroupId | groups::commits::invalid_commit_is_rejected_and_changes_nothing |
 //! | commit_sync | UnknownTopicOrPartition | consumer::errors::deleted_assigned_partition_fails_every_poll_and_commit |
 //! | commit_sync | Wakeup | consumer::wakeup::commit_interrupted_by_wakeup_still_takes_effect |
-//! | commit_sync, commit_async, seek, seek_to_beginning, pause, position | InconsistentTopicId | consumer::recreated_topic::calls_on_recreated_topic_fail_until_next_poll |
+//! | commit_sync, commit_async, seek, seek_to_beginning, pause, position | InconsistentTopicId | consumer::recreated_topic::commit_seek_and_pause_on_recreated_topic_fail_until_next_poll |
 //! | commit_sync, commit_async | Closed | consumer::errors::poll_and_commit_fail_after_broker_close |
-//! | subscribe | Closed | admin::after_shutdown::calls_after_shutdown_return_closed_or_work_as_documented |
+//! | subscribe | Closed | admin::after_shutdown::calls_after_broker_shutdown_fail_with_closed_error_unless_documented_to_work |
 //! | close | Closed | admin::after_shutdown::consumer_close_after_broker_close_reports_uncommitted_offsets |
 //! | commit_sync_offsets | IllegalArgument, OffsetMetadataTooLarge, UnknownTopicOrPartition | consumer::errors::commit_rejects_negative_offset_long_metadata_and_unknown_partition |
 //! | commit_async | InvalidGroupId, CommitFailed, FencedInstanceId, RetriableCommitFailed, IllegalArgument, OffsetMetadataTooLarge | consumer::errors::commit_async_reports_errors_through_callback |
 //! | committed | InvalidGroupId, Wakeup | consumer::errors::committed_requires_group_id_and_honors_wakeup |
 //! | seek | IllegalState, IllegalArgument | consumer::poll::seek_moves_position_and_drops_buffered_records |
-//! | seek_to_beginning, seek_to_end | IllegalState | consumer::seek::seek_moves_nothing_if_any_partition_is_unassigned |
+//! | seek_to_beginning, seek_to_end | IllegalState | consumer::seek::seek_changes_no_position_if_any_given_partition_is_unassigned |
 //! | pause, resume | IllegalState | consumer::pause::pause_and_resume_change_nothing_if_any_partition_is_unassigned |
 //! | current_lag | IllegalState | consumer::lookups::current_lag_is_none_until_position_is_known |
-//! | position | IllegalState | consumer::seek::position_past_truncation_resets_to_divergence_offset |
+//! | position | IllegalState | consumer::seek::seek_with_leader_epoch_past_log_truncation_resumes_where_log_diverged |
 //! | position | NoOffsetForPartition | consumer::poll::auto_offset_reset_selects_initial_position |
 //! | position | LogTruncation | consumer::seek::truncation_without_reset_policy_returns_log_truncation |
-//! | position, offsets_for_times, beginning_offsets, end_offsets, partitions_for, list_topics | Wakeup | consumer::wakeup::wakeup_interrupts_only_calls_that_need_a_lookup |
+//! | position, offsets_for_times, beginning_offsets, end_offsets, partitions_for, list_topics | Wakeup | consumer::wakeup::wakeup_interrupts_offset_and_metadata_lookups_but_not_seek_pause_or_known_position |
 //! | offsets_for_times | IllegalArgument | consumer::lookups::lookups_reject_negative_timestamp_and_unknown_partition |
 //! | offsets_for_times, beginning_offsets, end_offsets | UnknownTopicOrPartition | consumer::lookups::lookups_reject_negative_timestamp_and_unknown_partition |
 //! | offsets_for_times | CorruptRecord | consumer::errors::offsets_for_times_fails_on_corrupt_batch |
@@ -118,7 +118,7 @@ fn invalid_topic_name_is_reported_and_other_topics_are_read() {
 }
 
 #[test]
-fn poll_lists_partitions_without_offset_or_reset_policy() {
+fn poll_error_lists_partitions_without_offset_when_auto_offset_reset_is_none() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync());
     let mut consumer = member(&broker, &config().auto_offset_reset(AutoOffsetReset::None));
@@ -161,7 +161,7 @@ fn session_timeout_outside_broker_range_is_rejected() {
 }
 
 #[test]
-fn member_without_common_assignor_is_rejected() {
+fn member_sharing_no_assignor_with_its_group_is_rejected() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     let of = |strategy| member(broker, &config().partition_assignment_strategy([strategy]));
     let mut first = of(AssignmentStrategy::Range);
@@ -326,7 +326,7 @@ impl RebalanceListener for FailingListener {
 }
 
 #[test]
-fn listener_error_on_close_is_returned_and_member_leaves() {
+fn close_returns_rebalance_listener_error_and_still_leaves_group() {
     for protocol in PROTOCOLS {
         let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
         let ends: [fn(Consumer) -> Result<()>; 2] = [|mut consumer| consumer.unsubscribe(), Consumer::close];

@@ -121,7 +121,7 @@ fn mock_sets_beginning_and_end_offsets() {
 }
 
 #[test]
-fn each_poll_runs_one_scheduled_task() {
+fn each_poll_of_mock_consumer_runs_one_scheduled_poll_task() {
     let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
     consumer.subscribe(&["t"]).unwrap();
     let add = |mock: &MockConsumer| mock.add_record(ProducerRecord::new("t", "v")).map(drop);
@@ -224,7 +224,7 @@ fn mock_broker_accepts_producers() {
 }
 
 #[test]
-fn mock_group_controls_require_group_id() {
+fn mock_consumer_group_operations_fail_without_group_id() {
     let (_consumer, mock) = MockConsumer::new(ConsumerConfig::new()).unwrap();
     for outcome in [mock.rebalance(&[tp(0)]), mock.lose_partitions(), mock.committed(&tp(0)).map(drop)] {
         assert_eq!(outcome.unwrap_err().kind(), &ErrorKind::InvalidGroupId);

@@ -54,7 +54,7 @@ fn auto_offset_reset_selects_initial_position() {
 }
 
 #[test]
-fn by_duration_reset_starts_at_first_recent_record() {
+fn auto_offset_reset_by_duration_starts_at_first_record_within_the_duration() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let hour = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::ByDuration(Duration::from_secs(3600)));
@@ -160,7 +160,7 @@ fn blocked_poll_is_woken_by_append() {
 }
 
 #[test]
-fn broker_close_fails_blocked_poll() {
+fn closing_broker_makes_blocked_poll_return_error() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = consumer(&broker, "g");
@@ -263,7 +263,7 @@ fn partition_error_is_not_starved_by_busy_partitions() {
 }
 
 #[test]
-fn order_is_per_partition_and_total_with_one_partition() {
+fn records_are_ordered_per_partition_and_totally_ordered_in_single_partition_topic() {
     for partitions in [3, 1] {
         let store = TestDir::new();
         let broker = store.open_with_topic(partitions, no_fsync());
@@ -298,7 +298,7 @@ fn make_control(store: &TestDir, numbers: std::ops::Range<usize>, count: usize) 
 
 /// The caller has to learn that the position moved past records that applications never see.
 #[test]
-fn poll_of_only_control_batches_returns_early_with_next_offset() {
+fn poll_that_finds_only_control_batches_returns_no_records_but_advances_next_offset() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
@@ -358,7 +358,7 @@ fn idle_poll_does_not_spin() {
 
 /// Each client references the whole broker, whose state would print as megabytes.
 #[test]
-fn client_debug_output_omits_broker_state() {
+fn debug_output_of_clients_omits_broker_state() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let consumer = assigned(&broker, ConsumerConfig::new().client_id("till"));

@@ -66,7 +66,7 @@ fn seek_to_end_is_evaluated_lazily() {
 }
 
 #[test]
-fn seek_moves_nothing_if_any_partition_is_unassigned() {
+fn seek_changes_no_position_if_any_given_partition_is_unassigned() {
     let store = TestDir::new();
     let broker = store.open_with_topic(2, no_fsync());
     send_each(&broker, ["a", "b"]);
@@ -97,7 +97,7 @@ fn seek_overrides_committed_offset_which_overrides_reset_policy() {
 }
 
 #[test]
-fn seek_clears_deferred_missing_offset_error() {
+fn seek_clears_missing_offset_error_that_was_pending_for_next_poll() {
     let store = TestDir::new();
     let broker = store.open_with_topic(2, no_fsync());
     let producer = producer(&broker);
@@ -159,7 +159,7 @@ fn with_lost_record() -> (TestDir, Broker, (TopicPartition, OffsetAndMetadata)) 
 
 /// KIP-320: without the leader epoch, the saved offset would skip a record.
 #[test]
-fn position_past_truncation_resets_to_divergence_offset() {
+fn seek_with_leader_epoch_past_log_truncation_resumes_where_log_diverged() {
     let (_store, broker, (partition, next)) = with_lost_record();
     let mut consumer = assigned(&broker, AutoOffsetReset::Latest);
     consumer.seek(&partition, next.offset()).unwrap();
@@ -192,7 +192,7 @@ fn truncation_without_reset_policy_returns_log_truncation() {
 }
 
 #[test]
-fn unknown_leader_epoch_is_treated_as_missing_position() {
+fn seek_with_unknown_leader_epoch_applies_auto_offset_reset_policy() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b"]);

@@ -142,7 +142,7 @@ fn read_in_every_mode(partition: &Partition, what: &str) -> Vec<ReadOutcome> {
 }
 
 #[test]
-fn reads_of_mutated_kafka_logs_terminate_and_agree() {
+fn reads_of_corrupted_kafka_logs_terminate_with_same_results_in_mmap_and_pread_modes() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(15, |rounds| rounds.parse().unwrap());
     let (done, is_done) = channel();
@@ -199,7 +199,7 @@ fn reads_of_mutated_kafka_logs_terminate_and_agree() {
 /// The last batch of a segment claims an offset of the next segment. `Fetched::decode` and `Fetched::batches` must
 /// agree.
 #[test]
-fn batch_overlapping_next_segment_fails_decode_and_batches_alike() {
+fn decode_and_batches_methods_agree_on_batch_whose_offsets_overlap_next_segment() {
     let dir = copy();
     let path = dir.path().join("compacted-0/00000000000000000080.log");
     let mut content = std::fs::read(&path).unwrap();
@@ -223,7 +223,7 @@ fn batch_overlapping_next_segment_fails_decode_and_batches_alike() {
 /// The checksum does not cover the base offset. One flipped bit raises it, so the following batches seem to start below
 /// this batch's end. A reader that follows `next_offset` must not skip them without an error.
 #[test]
-fn corrupt_base_offset_skips_no_records_silently() {
+fn corrupt_base_offset_never_makes_reader_skip_records_without_error() {
     for bit in 0..6 {
         let dir = copy();
         let path = dir.path().join("mixed-0/00000000000000000035.log");

@@ -39,7 +39,7 @@ fn unknown() -> ErrorKind {
 
 /// The reasons are a zero `max_wait`, a zero `min_bytes`, enough data, and an error.
 #[test]
-fn fetch_completes_on_first_poll_unless_it_must_wait() {
+fn async_fetch_is_ready_on_first_poll_given_enough_data_zero_wait_or_error() {
     let (simulated, partition) = with_segments(false);
     let poll = |offset, options: FetchOptions| WakeCounter::new().poll(&mut partition.fetch_async(offset, &options));
     let waiting = || FetchOptions::new().max_wait(FOREVER);
@@ -186,7 +186,7 @@ fn waiting_fetch_is_woken_once_when_min_bytes_is_reached() {
 }
 
 #[test]
-fn spurious_polls_do_not_lose_wakeup() {
+fn spurious_polls_of_fetch_future_do_not_lose_wakeup() {
     let (simulated, partition) = with_segments(true);
     let (mut future, wakes) = pending_fetch(&partition, 0, at_least(3000));
     for _ in 0..2 {
@@ -232,7 +232,7 @@ fn batch_exceeding_max_bytes_completes_waiting_fetch() {
 
 /// After a roll, the high watermark still lies in the old segment (KAFKA-3159).
 #[test]
-fn segment_roll_alone_wakes_no_fetch() {
+fn segment_roll_without_new_records_does_not_wake_waiting_fetch() {
     let age = Duration::from_secs(60);
     let (simulated, partition) = with_topic(no_fsync().segment_roll_timer(true).segment_age(age));
     send_batch(&simulated.broker, 0, 1000);
@@ -359,7 +359,7 @@ fn dropped_fetch_unregisters_and_releases_its_references() {
 }
 
 #[test]
-fn fetch_wakes_most_recent_waker() {
+fn fetch_future_wakes_the_waker_of_its_most_recent_poll() {
     let (simulated, partition) = with_segments(false);
     let (mut future, first) = pending_fetch(&partition, 0, at_least(1));
     let second = WakeCounter::new();
@@ -372,7 +372,7 @@ fn fetch_wakes_most_recent_waker() {
 }
 
 #[test]
-fn append_before_first_poll_is_returned() {
+fn async_fetch_returns_records_appended_between_its_creation_and_first_poll() {
     let (simulated, partition) = with_segments(false);
     let mut future = partition.fetch_async(0, &at_least(1).max_wait(FOREVER));
     send_batch(&simulated.broker, 0, 1000);
@@ -456,7 +456,7 @@ fn blocking_fetch_completes_on_append_deletion_and_close() {
 
 /// A thousand fetches wait, each with a different `min_bytes`.
 #[test]
-fn append_wakes_exactly_the_satisfied_fetches() {
+fn append_wakes_only_fetches_whose_min_bytes_is_reached() {
     const BATCHES: usize = 20;
     let (simulated, partition) = with_segments(true);
     let mut waiting: Vec<_> = (1..=50 * BATCHES)
@@ -479,7 +479,7 @@ fn append_wakes_exactly_the_satisfied_fetches() {
 
 /// Lowering the durability makes unsynced records visible.
 #[test]
-fn lowering_durability_wakes_fetches_for_unsynced_records() {
+fn lowering_topic_durability_wakes_fetches_waiting_for_unsynced_records() {
     let (simulated, partition) = with_topic(TopicConfig::new());
     let (mut future, wakes) = pending_fetch(&partition, 0, at_least(1000));
     send_batch(&simulated.broker, 0, 1000);
@@ -491,7 +491,7 @@ fn lowering_durability_wakes_fetches_for_unsynced_records() {
 }
 
 #[test]
-fn end_of_sealed_segment_completes_fetch_when_crossing_is_disabled() {
+fn fetch_returns_at_end_of_sealed_segment_when_cross_segment_fetch_is_disabled() {
     let simulated = SimulatedBroker::new(BrokerConfig::new().fetch_cross_segments(false));
     simulated.broker.create_topic("t", 1, no_fsync().internal_segment_bytes(2500)).unwrap();
     let partition = simulated.broker.partition(&tp(0)).unwrap();

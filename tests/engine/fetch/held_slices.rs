@@ -89,7 +89,7 @@ fn held(store: &TestDir) -> (Broker, Arc<Partition>, HeldData) {
 
 /// The control case for the other tests in this module.
 #[test]
-fn deleted_segments_are_unmapped_without_readers() {
+fn deleted_segments_are_unmapped_when_no_reader_uses_them() {
     let store = TestDir::new();
     let (_broker, partition, held) = held(&store);
     drop(held);
@@ -99,7 +99,7 @@ fn deleted_segments_are_unmapped_without_readers() {
 }
 
 #[test]
-fn slices_outlive_segment_roll() {
+fn fetched_slices_stay_readable_after_segment_roll() {
     let store = TestDir::new();
     let (broker, _, held) = held(&store);
     for _ in 0..20 {
@@ -110,7 +110,7 @@ fn slices_outlive_segment_roll() {
 }
 
 #[test]
-fn slices_outlive_retention() {
+fn fetched_slices_stay_readable_after_retention_deletes_their_segments() {
     let store = TestDir::new();
     let (broker, _, held) = held(&store);
     broker.alter_topic("t", small().retention_bytes(Some(0))).unwrap();
@@ -123,7 +123,7 @@ fn slices_outlive_retention() {
 }
 
 #[test]
-fn slices_outlive_deleted_records() {
+fn fetched_slices_stay_readable_after_delete_records() {
     let store = TestDir::new();
     let (broker, partition, held) = held(&store);
     partition.delete_records(100).unwrap();
@@ -132,7 +132,7 @@ fn slices_outlive_deleted_records() {
 }
 
 #[test]
-fn slices_outlive_topic_recreation() {
+fn fetched_slices_stay_readable_after_topic_is_recreated() {
     let store = TestDir::new();
     let (broker, partition, held) = held(&store);
     broker.delete_topic("t").unwrap();
@@ -147,7 +147,7 @@ fn slices_outlive_topic_recreation() {
 }
 
 #[test]
-fn slices_outlive_broker_restart_and_deletion() {
+fn fetched_slices_stay_readable_after_broker_restarts_and_deletes_their_records() {
     let store = TestDir::new();
     let (broker, partition, held) = held(&store);
     broker.close().unwrap();
@@ -162,7 +162,7 @@ fn slices_outlive_broker_restart_and_deletion() {
 }
 
 #[test]
-fn waiting_fetch_pins_no_segment() {
+fn waiting_fetch_does_not_keep_deleted_segments_mapped() {
     let store = TestDir::new();
     let (broker, partition, held) = held(&store);
     drop(held);
@@ -180,7 +180,7 @@ fn holds_segments() -> bool {
 }
 
 #[test]
-fn stats_report_age_of_oldest_pin() {
+fn stats_report_how_long_readers_have_kept_deleted_segments_mapped() {
     let simulated = crate::support::SimulatedBroker::with_topic(1, small());
     for _ in 0..4 {
         send_batch(&simulated.broker, 0, 1000);

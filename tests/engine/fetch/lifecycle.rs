@@ -174,7 +174,7 @@ fn fetched_bytes_outlive_topic_broker_and_directory() {
 
 /// A waiting fetch of a `ReadOnlyBroker` checks the files every 10 ms.
 #[test]
-fn read_only_fetch_follows_appends_rolls_and_deletions() {
+fn fetch_on_read_only_broker_sees_owners_appends_segment_rolls_and_deletions() {
     for mode in [ReadMode::Mmap, ReadMode::Pread] {
         let dir = dir();
         let owner = Broker::open(dir.path()).unwrap();
@@ -260,7 +260,7 @@ fn read_only_fetch_fails_when_topic_is_recreated() {
 
 /// Each of 2,000 partitions has its own waiting fetch, and one `Fetcher` waits for all of them.
 #[test]
-fn append_wakes_only_its_waiters_among_thousands_of_partitions() {
+fn append_wakes_only_fetches_waiting_on_its_partition_among_thousands() {
     let dir = dir();
     let broker = Broker::open(dir.path()).unwrap();
     const COUNT: i32 = 2_000;
@@ -323,7 +323,7 @@ fn is_cached_and_warm_up_handle_extreme_arguments() {
 
 /// The log start moves into the middle of a batch. Fetches at or above the new start keep waiting.
 #[test]
-fn delete_records_inside_batch_fails_only_waiting_fetches_below_log_start() {
+fn delete_records_to_middle_of_batch_fails_only_fetches_waiting_below_new_log_start() {
     let dir = dir();
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("t", 1, fast()).unwrap();

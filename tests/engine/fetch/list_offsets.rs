@@ -61,7 +61,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn list_offset_matches_linear_scan(
+    fn list_offset_returns_same_offsets_as_linear_scan_of_timestamps(
         steps in vec((0..40i64, 1..4usize), 1..60),
         batch_size in prop_oneof![Just(0), Just(400)],
         interval in prop_oneof![Just(0u64), Just(200), Just(4096)],
@@ -100,7 +100,7 @@ fn timestamp_lookup_in_empty_log_returns_none() {
 }
 
 #[test]
-fn timestamp_lookup_skips_deleted_records_into_later_segment() {
+fn timestamp_lookup_continues_in_later_segment_when_matching_records_are_deleted() {
     let store = TestDir::new();
     let broker = store.open_with_topic(
         1,
@@ -157,7 +157,7 @@ fn max_timestamp_returns_first_record_with_largest_timestamp() {
 
 /// The result carries that record's own timestamp, even if later records have earlier ones.
 #[test]
-fn timestamp_lookup_returns_lowest_matching_offset_when_out_of_order() {
+fn timestamp_lookup_returns_lowest_matching_offset_when_timestamps_are_out_of_order() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_at(&broker, &[START + 50, START + 10, START + 30]);

@@ -273,7 +273,7 @@ fn write(log: &Path, batches: &[RawBatch]) {
 /// The checksum is valid, but the offset deltas are out of order. A fetch from the middle of the batch must return the
 /// same error as a fetch from its start.
 #[test]
-fn unordered_offset_deltas_fail_from_every_fetch_offset() {
+fn batch_with_unordered_offset_deltas_is_rejected_whichever_offset_is_fetched() {
     let (dir, log) = create_log(Compression::None, 3);
     let batches = RawBatch::all(&std::fs::read(&log).unwrap());
     let with = |deltas: [i64; 5]| {
@@ -293,7 +293,7 @@ fn unordered_offset_deltas_fail_from_every_fetch_offset() {
 
 /// The malformed headers belong to a record that may lie below the fetch offset.
 #[test]
-fn malformed_record_headers_are_not_skipped() {
+fn malformed_record_headers_are_detected_even_in_record_below_fetch_offset() {
     let (dir, log) = create_log(Compression::None, 3);
     let batches = RawBatch::all(&std::fs::read(&log).unwrap());
     for headers in [&[2][..], &[0xff, 0xff, 0xff, 0xff, 0x0f], &[1], &[], &[0, 0], &[2, 1, 0], &[2, 0x80]] {
@@ -495,7 +495,7 @@ fn unmodified_batches_round_trip_through_test_helpers() {
 
 /// A batch claims offsets past the log end. `Records::next_offset` must still not exceed `Fetched::next_offset`.
 #[test]
-fn decoded_next_offset_never_exceeds_fetched_next_offset() {
+fn next_offset_after_decoding_stays_within_fetched_range_despite_oversized_offset_delta() {
     let (dir, log) = create_log(Compression::None, 4);
     let mut batches = RawBatch::all(&std::fs::read(&log).unwrap());
     batches[2].set_last_delta(10);
@@ -536,7 +536,7 @@ fn oversized_last_offset_delta_causes_no_offset_reset_loop() {
 }
 
 #[test]
-fn corrupt_last_offset_delta_skips_no_records_without_crc_check() {
+fn corrupt_last_offset_delta_skips_no_records_silently_when_crc_check_is_disabled() {
     let (dir, log) = create_log(Compression::None, 6);
     let original = std::fs::read(&log).unwrap();
     let at: usize = RawBatch::all(&original)[..1].iter().map(|batch| batch.bytes().len()).sum();

@@ -45,7 +45,7 @@ fn advance(fetcher: &mut Fetcher, results: &FetchResults) {
 
 /// Only the first partition with data is guaranteed a batch that exceeds the limits.
 #[test]
-fn first_partition_with_data_gets_one_batch_despite_limits() {
+fn first_partition_with_data_returns_one_batch_even_if_it_exceeds_byte_limits() {
     let simulated = SimulatedBroker::with_topic(4, no_fsync());
     for partition in [1, 2, 2] {
         send_batch(&simulated.broker, partition, 1000);
@@ -73,7 +73,7 @@ fn first_partition_with_data_gets_one_batch_despite_limits() {
 /// A partition whose batch does not fit gets an empty result, not an error, and still reports its log start and high
 /// watermark.
 #[test]
-fn later_partitions_share_remaining_byte_budget() {
+fn later_partitions_of_fetch_share_what_remains_of_max_bytes() {
     let simulated = SimulatedBroker::with_topic(3, no_fsync());
     for partition in [0, 0, 0, 1, 1, 1, 2, 2] {
         send_batch(&simulated.broker, partition, 1000);
@@ -103,7 +103,7 @@ fn later_partitions_share_remaining_byte_budget() {
 
 /// Partitions that returned records or an error move to the end, and keep their relative order.
 #[test]
-fn served_partitions_move_to_end_of_fetch_order() {
+fn fetcher_moves_partitions_that_returned_data_to_end_of_fetch_order() {
     let simulated = SimulatedBroker::with_topic(5, no_fsync());
     for partition in [1, 3, 4] {
         send_batch(&simulated.broker, partition, 1000);
@@ -125,7 +125,7 @@ fn served_partitions_move_to_end_of_fetch_order() {
 
 /// One partition fills the whole budget by itself, and the others get an occasional batch.
 #[test]
-fn fetcher_serves_every_partition_within_one_rotation() {
+fn fetcher_does_not_starve_quiet_partitions_when_one_partition_fills_max_bytes() {
     const PARTITIONS: i32 = 6;
     for (hot, first) in (0..PARTITIONS).flat_map(|hot| [(hot, 0), (hot, 3)]) {
         let simulated = SimulatedBroker::with_topic(PARTITIONS, no_fsync());
@@ -157,7 +157,7 @@ fn fetcher_serves_every_partition_within_one_rotation() {
 
 /// One partition fills the whole budget by itself, and the others get an occasional batch.
 #[test]
-fn consumer_serves_every_partition_within_one_rotation() {
+fn consumer_does_not_starve_quiet_partitions_when_one_partition_fills_fetch_max_bytes() {
     const PARTITIONS: i32 = 5;
     for hot in 0..PARTITIONS {
         let simulated = SimulatedBroker::with_topic(PARTITIONS, no_fsync());
@@ -185,7 +185,7 @@ fn consumer_serves_every_partition_within_one_rotation() {
 
 /// A fetcher without partitions also returns immediately.
 #[test]
-fn partition_error_completes_fetch_immediately_with_other_results() {
+fn error_in_one_partition_completes_fetch_immediately_with_results_of_the_others() {
     let simulated = SimulatedBroker::with_topic(3, no_fsync());
     send_batch(&simulated.broker, 1, 1000);
     for (third, is_ready) in [(99, true), (-1, true), (0, false)] {
@@ -205,7 +205,7 @@ fn partition_error_completes_fetch_immediately_with_other_results() {
 }
 
 #[test]
-fn min_bytes_counts_all_partitions_and_wakes_once() {
+fn fetch_is_woken_once_when_bytes_summed_over_partitions_reach_min_bytes() {
     for (min_bytes, batches) in [(1, 1), (1000, 1), (1001, 2), (3000, 3), (3500, 4), (10_000, 10)] {
         let simulated = SimulatedBroker::with_topic(3, no_fsync().internal_segment_bytes(1500));
         send_batch(&simulated.broker, 1, 1000);
@@ -309,7 +309,7 @@ fn max_wait_completes_multi_partition_fetch() {
 }
 
 #[test]
-fn dropped_fetcher_future_unregisters_and_changes_nothing() {
+fn dropped_fetcher_future_releases_its_waker_and_leaves_positions_and_order_unchanged() {
     let simulated = SimulatedBroker::with_topic(2, no_fsync());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0), (1, 0)]);
     let (mut future, wakes) = (fetcher.fetch_async(), WakeCounter::new());
@@ -360,7 +360,7 @@ fn fetcher_waker_interrupts_current_wait() {
 }
 
 #[test]
-fn pending_wakeup_interrupts_only_next_waiting_fetch() {
+fn wakeup_before_fetch_interrupts_only_the_next_fetch_that_would_wait() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0)]);
     send_batch(&simulated.broker, 0, 1000);
@@ -377,7 +377,7 @@ fn pending_wakeup_interrupts_only_next_waiting_fetch() {
 }
 
 #[test]
-fn wakeup_coinciding_with_records_is_consumed() {
+fn wakeup_arriving_together_with_records_does_not_interrupt_next_fetch() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0)]);
     let waker = fetcher.waker();
@@ -471,7 +471,7 @@ impl Drop for WakesWhenDropped {
 
 /// Dropping a waker runs application code, so the fetcher must not hold a lock while it does so.
 #[test]
-fn drop_of_replaced_waker_can_reenter_fetcher() {
+fn destructor_of_replaced_waker_can_call_fetcher_without_deadlock() {
     let (ended, has_ended) = std::sync::mpsc::channel();
     // A separate thread turns a deadlock into a test failure.
     thread::spawn(move || {

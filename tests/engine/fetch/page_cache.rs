@@ -100,7 +100,7 @@ fn check_cached_fetch(batch: usize, bytes: usize) -> Result<(), String> {
 }
 
 #[test]
-fn fetch_reads_nothing_from_device_when_is_cached() {
+fn fetch_causes_no_disk_read_when_is_cached_returns_true() {
     let mut wrong = Vec::new();
     for (batch, bytes) in [
         (1000, 100_000),

@@ -65,7 +65,7 @@ fn segments_are_mapped_only_in_mmap_mode() {
 
 /// Uses both modes in one process, on one directory.
 #[test]
-fn both_read_modes_return_same_bytes() {
+fn mmap_and_pread_read_modes_return_same_bytes() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, small());
     let values: Vec<_> = (0..50u8).map(|value| vec![value; 40]).collect();
@@ -87,7 +87,7 @@ fn both_read_modes_return_same_bytes() {
 
 /// In `pread` mode the data is a copy, so it pins no disk space.
 #[test]
-fn fetched_data_outlives_segments_in_both_read_modes() {
+fn fetched_data_stays_readable_after_segment_deletion_in_mmap_and_pread_modes() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, small());
     send_each(&broker, (0..50u8).map(|value| [value; 40]));

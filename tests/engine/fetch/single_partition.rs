@@ -152,7 +152,7 @@ fn rows() -> Vec<FetchCase> {
 }
 
 #[test]
-fn fetch_matches_case_table_in_one_and_two_segments() {
+fn fetch_returns_expected_bytes_for_each_offset_and_limit_in_one_and_two_segments() {
     for (segments, row) in [1, 2].into_iter().flat_map(|segments| rows().into_iter().map(move |row| (segments, row))) {
         let table = TestLog::new(segments, BrokerConfig::new(), row.high_watermark, row.log_start);
         for (offset, cap) in row.offsets.iter().flat_map(|offset| row.caps.iter().map(move |cap| (*offset, *cap))) {
@@ -216,18 +216,18 @@ fn check_all(segments: usize, crosses_segments: bool) {
 }
 
 #[test]
-fn fetch_matches_model_in_one_segment() {
+fn fetch_results_match_reference_model_in_log_with_one_segment() {
     check_all(1, true);
 }
 
 #[test]
-fn fetch_matches_model_across_two_segments() {
+fn fetch_results_match_reference_model_in_log_with_two_segments() {
     check_all(2, true);
 }
 
 /// This is Kafka's behaviour.
 #[test]
-fn fetch_stops_at_segment_end_when_crossing_is_disabled() {
+fn fetch_stops_at_segment_end_when_cross_segment_fetch_is_disabled() {
     check_all(2, false);
     let table = TestLog::new(2, BrokerConfig::new().fetch_cross_segments(false), 30, 0);
     table.check("to the end of the segment", 0, usize::MAX, true, &Bytes(0..2000));

@@ -28,7 +28,7 @@ fn with_partition(store: &TestDir) -> (Arc<Broker>, Arc<Partition>) {
 }
 
 #[test]
-fn fetch_futures_are_send() {
+fn fetch_futures_implement_send() {
     fn is_send<T: Send>() {}
     fn is_sync<T: Sync>() {}
     is_send::<FetchFuture>();

@@ -113,7 +113,7 @@ fn waker_panicking_on_drop_does_not_block_other_fetch_deadlines() {
 
 /// Combines each action inside `wake` with each event that wakes a fetch.
 #[test]
-fn waker_can_reenter_broker_from_every_wakeup_source() {
+fn waker_can_call_broker_without_deadlock_whichever_event_wakes_it() {
     for act in
         ["append", "fetch", "drop itself", "drop another", "close", "delete", "create", "interrupt", "poll itself"]
     {
@@ -366,7 +366,7 @@ fn cpu_ticks() -> u64 {
 /// `Waker::clone` runs application code too, so the fetcher must not hold a lock while it clones a waker.
 #[test]
 #[expect(unsafe_code, reason = "builds a waker with a custom clone function")]
-fn waker_clone_can_reenter_fetcher() {
+fn clone_function_of_waker_can_call_fetcher_without_deadlock() {
     use std::task::{RawWaker, RawWakerVTable};
     static INTERRUPTS: Mutex<Option<thalweg::fetch::Waker>> = Mutex::new(None);
     fn copy(data: *const ()) -> RawWaker {
@@ -393,7 +393,7 @@ fn waker_clone_can_reenter_fetcher() {
 }
 
 #[test]
-fn fetch_types_are_send() {
+fn fetch_types_implement_send() {
     fn sent<T: Send>() {}
     fn shared<T: Send + Sync>() {}
     shared::<thalweg::Fetched>();

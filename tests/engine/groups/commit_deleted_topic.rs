@@ -12,7 +12,7 @@ fn names() -> [TopicPartition; 2] {
 }
 
 #[test]
-fn every_commit_method_commits_topics_that_still_exist() {
+fn every_commit_method_commits_remaining_topics_when_one_topic_was_deleted() {
     type Commit = fn(Consumer) -> Result<()>;
     let explicit = |mut it: Consumer| it.commit_sync_offsets(&names().map(|name| (name, 1.into())));
     let explicit_async = |mut it: Consumer| it.commit_async_offsets(&names().map(|name| (name, 1.into()))).wait();

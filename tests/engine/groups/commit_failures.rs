@@ -34,7 +34,7 @@ fn poll_count(consumer: &mut Consumer) -> usize {
 }
 
 #[test]
-fn close_during_rebalance_commits_retained_partitions() {
+fn close_during_cooperative_rebalance_commits_offsets_of_partitions_still_owned() {
     // The group waits either for members to join or for the leader's assignment.
     for is_complete in [false, true] {
         let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(4, no_fsync());
@@ -61,7 +61,7 @@ fn close_during_rebalance_commits_retained_partitions() {
 }
 
 #[test]
-fn leader_closing_before_assignment_commits_retained_partitions() {
+fn group_leader_closing_mid_rebalance_commits_offsets_of_partitions_still_owned() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(4, no_fsync());
     let config = config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]);
     let (config, events) = (config.enable_auto_commit(true), ListenerLog::default());
@@ -123,7 +123,7 @@ impl RebalanceListener for CommitOnRevoke {
 }
 
 #[test]
-fn commit_of_lost_partitions_is_rejected() {
+fn commit_for_lost_partitions_is_rejected_after_member_is_removed_from_group() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     send_each(broker, ["a"]);
     let events = Arc::default();

@@ -146,7 +146,7 @@ fn invalid_commit_is_rejected_and_changes_nothing() {
 }
 
 #[test]
-fn auto_commit_covers_only_records_of_earlier_polls() {
+fn auto_commit_commits_only_offsets_of_records_returned_by_earlier_polls() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
@@ -170,7 +170,7 @@ fn auto_commit_covers_only_records_of_earlier_polls() {
 
 /// Defends D7.
 #[test]
-fn committed_offset_past_lost_tail_is_clamped_to_log_end() {
+fn committed_offset_is_clamped_to_log_end_after_crash_loses_log_tail() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);

@@ -134,7 +134,7 @@ impl RebalanceListener for FailOnceListener {
 }
 
 #[test]
-fn failed_listener_is_called_again_and_can_commit_on_revocation() {
+fn rebalance_listener_that_failed_is_called_again_and_can_commit_on_revocation() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     send_each(broker, ["x"]);
     let mut a = broker.consumer(config().client_id("a")).unwrap();

@@ -67,7 +67,7 @@ fn retained_partitions_are_consumed_during_cooperative_rebalance() {
 }
 
 #[test]
-fn surplus_member_is_idle_until_an_owner_leaves() {
+fn member_beyond_partition_count_is_idle_until_another_member_leaves() {
     for (config, is_classic) in with_consumer_protocol(crate::groups::rebalance::config()) {
         let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
         let [mut a, mut b, mut c] = ["a", "b", "c"].map(|name| member(broker, name, &config, &ListenerLog::default()));
@@ -223,7 +223,7 @@ fn member_exceeding_max_poll_interval_leaves_despite_heartbeats() {
 }
 
 #[test]
-fn process_pause_evicts_no_member() {
+fn suspending_the_whole_process_past_session_timeout_evicts_no_group_member() {
     for (config, _) in configs() {
         let simulated = &SimulatedBroker::with_topic(2, no_fsync());
         let events = ListenerLog::default();

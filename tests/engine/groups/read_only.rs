@@ -54,7 +54,7 @@ fn files(dir: &Path) -> Vec<(std::path::PathBuf, u64, std::time::SystemTime)> {
 }
 
 #[test]
-fn read_only_group_descriptions_match_owner() {
+fn read_only_broker_describes_groups_like_the_broker_that_owns_the_directory() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync());
     let reader = open_read_only(store.dir.path()).unwrap();
@@ -140,7 +140,7 @@ fn corrupt_offsets_topic_error_names_partition_and_offset() {
 
 /// While the offsets are rewritten, rolled and compacted, the group is never missing and its offsets never decrease.
 #[test]
-fn read_only_group_is_consistent_during_compaction() {
+fn read_only_broker_sees_complete_group_offsets_while_offsets_topic_is_compacted() {
     let store = TestDir::new();
     let broker = store.open_with(single_partition_config());
     broker.create_topic("t", 200, no_fsync()).unwrap();
@@ -183,7 +183,7 @@ fn recorded(partition: &SharePartitionDescription) -> (TopicPartition, [Offset; 
 }
 
 #[test]
-fn read_only_share_group_description_matches_owner() {
+fn read_only_broker_describes_share_group_like_the_broker_that_owns_the_directory() {
     let store = TestDir::new();
     let broker = store.open_with(single_partition_config());
     let reader = open_read_only(store.dir.path()).unwrap();

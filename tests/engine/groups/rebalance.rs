@@ -303,7 +303,7 @@ impl PartitionAssignor for WakingAssignor {
 }
 
 #[test]
-fn wakeup_during_rebalance_is_kept_and_does_not_skip_auto_commit() {
+fn wakeup_during_rebalance_still_interrupts_poll_and_does_not_skip_auto_commit() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     let (events, waking) = (ListenerLog::default(), WakingAssignor::default());
     let config =
@@ -386,7 +386,7 @@ fn deleted_topic_does_not_block_commit_of_other_topics() {
 }
 
 #[test]
-fn pause_survives_rebalance_only_for_retained_partitions() {
+fn partition_stays_paused_across_rebalance_only_if_consumer_keeps_it() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     let events = ListenerLog::default();
     for config in [config(), cooperative().group_id("h")] {

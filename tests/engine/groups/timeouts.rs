@@ -183,7 +183,7 @@ fn member_that_does_not_rejoin_is_evicted_after_rebalance_timeout() {
 }
 
 #[test]
-fn member_that_does_not_sync_is_evicted_after_rebalance_timeout() {
+fn member_that_sends_no_sync_group_is_evicted_after_rebalance_timeout() {
     let store = TestDir::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     let config = config(GroupProtocol::Classic, LONG).max_poll_interval(TIME);
@@ -209,7 +209,7 @@ impl RebalanceListener for FailOnRevoke {
 }
 
 #[test]
-fn member_that_does_not_revoke_is_evicted_after_rebalance_timeout() {
+fn member_that_does_not_revoke_partitions_is_evicted_after_rebalance_timeout() {
     let store = TestDir::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     let config = config(GroupProtocol::Consumer, LONG);

@@ -138,7 +138,7 @@ fn wait_timeout_returns_as_soon_as_record_is_durable() {
 }
 
 #[test]
-fn try_wait_does_not_end_linger() {
+fn ack_try_wait_does_not_send_lingering_batch_early() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = producer_with_acks(&simulated.broker, Acks::All);
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
@@ -150,7 +150,7 @@ fn try_wait_does_not_end_linger() {
 }
 
 #[test]
-fn awaiting_ack_ends_linger_and_waits_for_background_sync() {
+fn awaiting_ack_writes_lingering_batch_early_and_completes_after_background_sync() {
     let simulated = SimulatedBroker::with_topic(1, in_mode(Durability::Fsync));
     let producer = producer_with_acks(&simulated.broker, Acks::All);
     let (mut ack, wakes) = (producer.send(ProducerRecord::new("t", "v")).unwrap(), WakeCounter::new());
@@ -306,7 +306,7 @@ fn failed_batch_fails_only_its_own_records() {
 }
 
 #[test]
-fn close_timeout_fails_records_queued_after_blocked_write() {
+fn close_timeout_fails_records_queued_behind_a_blocked_disk_write() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = producer_with_acks(&simulated.broker, Acks::All);
     let send = || producer.send(ProducerRecord::new("t", "v")).unwrap();

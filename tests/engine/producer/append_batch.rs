@@ -83,7 +83,7 @@ fn append_batch_assigns_offsets_between_producer_records() {
 }
 
 #[test]
-fn append_batch_recompresses_only_for_topic_codec() {
+fn append_batch_recompresses_only_if_topic_sets_a_different_codec() {
     let codec_of_log = |source: Compression, config: TopicConfig| {
         let store = TestDir::new();
         let broker = store.open_with_topic(1, config);

@@ -48,7 +48,7 @@ struct Counts {
 }
 
 #[test]
-fn stress_completes_every_send_and_releases_all_memory() {
+fn every_send_completes_and_all_buffer_memory_is_released_under_random_load() {
     let rounds: u64 = std::env::var(ROUNDS).map_or(20, |rounds| rounds.parse().unwrap());
     let counts = Arc::new(Counts::default());
     for seed in 0..rounds {

@@ -362,7 +362,7 @@ fn redirecting(
 }
 
 #[test]
-fn interceptor_sees_ack_and_sent_headers_before_callback() {
+fn interceptor_sees_acknowledgement_and_record_headers_before_callback_runs() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync());
     let calls = CallbackLog::default();
@@ -432,7 +432,7 @@ fn callbacks_of_one_partition_never_run_concurrently() {
 }
 
 #[test]
-fn failed_sync_fails_callbacks_of_all_covered_records() {
+fn failed_fsync_passes_error_to_callbacks_of_all_records_it_covered() {
     let simulated = SimulatedBroker::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
     let producer = simulated.broker.producer(long_linger()).unwrap();
     let calls = CallbackLog::default();

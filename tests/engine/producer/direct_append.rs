@@ -26,7 +26,7 @@ fn values(broker: &Broker, number: i32) -> Vec<String> {
 }
 
 #[test]
-fn synchronous_sender_appends_directly_and_pipelined_sender_batches() {
+fn sender_that_waits_for_each_ack_bypasses_batching_while_pipelined_sends_are_batched() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
@@ -98,7 +98,7 @@ fn callbacks_of_direct_appends_run_in_send_order_not_registration_order() {
 }
 
 #[test]
-fn fsync_record_does_not_wait_for_flush_interval() {
+fn record_with_fsync_durability_is_synced_without_waiting_for_flush_interval() {
     let store = TestDir::new();
     let config = TopicConfig::new().durability(Durability::Interval).flush_interval(Duration::from_secs(3600));
     let broker = store.open_with_topic(1, config);
@@ -272,7 +272,7 @@ fn partition_writer_evicts_oldest_records_at_store_limit() {
 /// The settings change and the broker shuts down during appends. A failed append must not be in the log, and no append
 /// may succeed after it.
 #[test]
-fn partition_writer_failures_during_shutdown_leave_no_records() {
+fn partition_writer_appends_that_fail_during_shutdown_are_not_in_the_log() {
     for round in 0..20 {
         let store = TestDir::new();
         let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));

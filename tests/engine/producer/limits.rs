@@ -116,7 +116,7 @@ fn log_append_time_topic_accepts_any_timestamp() {
 }
 
 #[test]
-fn smallest_size_limit_applies_to_single_record() {
+fn single_record_is_checked_against_the_smallest_of_all_size_limits() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().max_message_bytes(3000));
     let limits: [(ProducerConfig, usize); 4] = [

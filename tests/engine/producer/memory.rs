@@ -153,7 +153,7 @@ fn send_async_is_woken_when_memory_is_released() {
 }
 
 #[test]
-fn memory_waiters_are_served_in_fifo_order() {
+fn sends_waiting_for_buffer_memory_are_served_in_fifo_order() {
     let simulated = SimulatedBroker::with_topic(2, no_fsync());
     let producer = three_batches(&simulated.broker, FOREVER);
     let (large, full) = (value_for_batch_size(2500), value_for_batch_size(1000));
@@ -189,7 +189,7 @@ fn memory_waiters_are_served_in_fifo_order() {
 }
 
 #[test]
-fn dropped_send_future_releases_queue_position_and_memory() {
+fn dropped_send_future_leaves_memory_wait_queue_and_releases_its_memory() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = three_batches(&simulated.broker, FOREVER);
     let (all, full) = (value_for_batch_size(3000), value_for_batch_size(1000));
@@ -270,7 +270,7 @@ fn unpolled_send_future_sends_nothing() {
 }
 
 #[test]
-fn memory_pressure_flushes_lingering_batches_of_other_partitions() {
+fn buffer_memory_shortage_flushes_lingering_batches_of_other_partitions() {
     type Send = fn(&Producer, ProducerRecord<'_>) -> thalweg::Result<Ack>;
     let ways: [Send; 2] = [Producer::send, |producer, record| block_on(producer.send_async(record))];
     for send in ways {
@@ -415,7 +415,7 @@ fn memory_is_released_when_producer_or_broker_closes() {
 }
 
 #[test]
-fn memory_is_released_when_blocked_write_outlasts_close() {
+fn memory_is_released_when_blocked_write_finishes_after_close_timed_out() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = three_batches(&simulated.broker, FOREVER);
     thread::scope(|scope| {

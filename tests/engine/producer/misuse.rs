@@ -43,7 +43,7 @@ fn assert_close_fails_waiters(close: impl FnOnce(Broker, &Producer) -> Option<Br
 }
 
 #[test]
-fn producer_close_fails_all_memory_waiters() {
+fn producer_close_fails_all_sends_waiting_for_buffer_memory() {
     assert_close_fails_waiters(|broker, producer| {
         producer.close().unwrap();
         Some(broker)
@@ -51,7 +51,7 @@ fn producer_close_fails_all_memory_waiters() {
 }
 
 #[test]
-fn broker_close_fails_all_memory_waiters() {
+fn broker_close_fails_all_sends_waiting_for_buffer_memory() {
     assert_close_fails_waiters(|broker, _| {
         broker.close().unwrap();
         None
@@ -138,7 +138,7 @@ fn polling_completed_send_future_sends_nothing() {
 }
 
 #[test]
-fn transient_full_disk_fails_no_record_of_split_batch() {
+fn records_of_split_oversized_batch_all_succeed_despite_transient_disk_full_error() {
     for writes in 0..25 {
         let simulated = SimulatedBroker::with_topic(1, no_fsync());
         let config = ProducerConfig::new().linger(Duration::from_secs(5)).batch_size(1 << 20).enable_idempotence(false);

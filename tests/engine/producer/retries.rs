@@ -296,7 +296,7 @@ fn topic_deletion_ends_retries() {
 
 /// After one part of a split batch fails, no later part may be written.
 #[test]
-fn split_batch_keeps_order_on_full_disk() {
+fn records_of_split_oversized_batch_stay_in_order_on_full_disk() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = simulated.broker.producer(config().linger(HOUR).batch_size(10_000).retries(0)).unwrap();
     let values: Vec<_> = (0..8_u8).map(|number| vec![number; 500]).collect();

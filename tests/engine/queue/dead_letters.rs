@@ -42,7 +42,7 @@ fn offsets(broker: &Broker) -> Vec<i64> {
 }
 
 #[test]
-fn every_accepted_job_survives_its_dead_letter_and_a_redrive() {
+fn job_with_large_value_or_header_is_unchanged_after_dead_lettering_and_redrive() {
     let (large, name) = (vec![7; 2 << 20], TopicPartition::new("q", 0));
     let mut jobs = [(); 3].map(|()| ConsumedRecord::new(name.clone(), 0));
     jobs[0].value = Some(large.clone());
@@ -107,7 +107,7 @@ fn overlapping_redrives_send_each_dead_letter_once() {
 }
 
 #[test]
-fn pages_list_each_unhandled_dead_letter_once() {
+fn dead_letters_page_lists_each_undiscarded_dead_letter_exactly_once() {
     let world = SimulatedDir::new();
     let broker = world.open();
     drop(queue_with_letters(&broker, 20));
@@ -199,7 +199,7 @@ fn corrupt_redrive_state_is_reported_by_every_call() {
 /// The count exceeds the largest `share.partition.max.record.locks`, which must not limit how many dead letters a call
 /// can skip.
 #[test]
-fn discard_reaches_past_100_000_kept_dead_letters() {
+fn discard_finds_matching_dead_letters_after_skipping_100_000_others() {
     if std::env::var_os("THALWEG_LONG").is_none() {
         return;
     }

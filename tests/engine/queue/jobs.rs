@@ -31,7 +31,7 @@ fn drain<E: thalweg::queue::IntoEnd>(queue: &Queue, handler: impl Fn(&thalweg::q
 }
 
 #[test]
-fn jobs_pushed_before_first_worker_run_and_free_their_space() {
+fn jobs_pushed_before_first_worker_starts_are_run_and_their_disk_space_is_freed() {
     let store = TestDir::new();
     let broker = store.open();
     let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
@@ -105,7 +105,7 @@ fn dead_letters_can_be_listed_redriven_and_discarded() {
 /// The queue's topic has the same name as its group. A redrive group that read that topic would block its retention
 /// forever.
 #[test]
-fn dead_letter_calls_create_no_group_without_dead_letters() {
+fn listing_redriving_or_discarding_creates_no_group_if_queue_has_no_dead_letters() {
     let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -119,7 +119,7 @@ fn dead_letter_calls_create_no_group_without_dead_letters() {
 
 /// A group and its partitions reference each other, so `Debug` could recurse forever.
 #[test]
-fn queue_types_have_terminating_debug_output() {
+fn debug_formatting_of_queue_types_does_not_recurse_forever() {
     let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -368,7 +368,7 @@ fn retention_never_deletes_unfinished_jobs() {
 }
 
 #[test]
-fn failed_redrive_keeps_only_the_unsendable_dead_letter() {
+fn partly_failed_redrive_leaves_only_the_dead_letter_that_could_not_be_sent() {
     let store = TestDir::new();
     let broker = store.open();
     let config = QueueConfig::new().topic(TopicConfig::new().max_message_bytes(3 << 20));
@@ -391,7 +391,7 @@ fn failed_redrive_keeps_only_the_unsendable_dead_letter() {
 }
 
 #[test]
-fn closed_queue_leaves_group_and_rejected_queue_creates_no_topic() {
+fn closing_queue_leaves_its_group_and_failing_to_open_queue_creates_no_topic() {
     let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();

@@ -64,7 +64,7 @@ fn jobs_run_in_the_order_in_which_they_became_runnable() {
 }
 
 #[test]
-fn job_that_fails_without_backoff_does_not_overtake_others() {
+fn job_retried_without_backoff_does_not_overtake_waiting_jobs() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue_with("q", QueueConfig::new().first_retry_after(Duration::ZERO)).unwrap();
@@ -102,7 +102,7 @@ fn backlog_of_one_key_does_not_block_other_keys() {
 }
 
 #[test]
-fn busy_keys_on_all_workers_let_a_later_key_run() {
+fn job_with_new_key_is_not_starved_by_long_backlogs_of_two_earlier_keys() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue_with("q", QueueConfig::new().one_at_a_time_by_key()).unwrap();
@@ -131,7 +131,7 @@ fn due_retries_and_pending_dead_letters_are_counted_and_listed() {
 }
 
 #[test]
-fn len_counts_overdue_scheduled_jobs_and_added_partitions() {
+fn queue_len_includes_overdue_scheduled_jobs_and_jobs_in_added_partitions() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();

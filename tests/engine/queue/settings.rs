@@ -19,7 +19,7 @@ fn fail_all(queue: &Queue) -> usize {
 }
 
 #[test]
-fn plain_open_uses_the_stored_settings_after_a_power_cut() {
+fn queue_opened_without_config_uses_its_stored_settings_after_a_power_cut() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let _queue = broker.queue_with("q", tries(9).time_for_a_job(SECOND)).unwrap();
@@ -40,7 +40,7 @@ fn plain_open_uses_the_stored_settings_after_a_power_cut() {
 }
 
 #[test]
-fn queue_with_changes_the_settings_of_open_handles() {
+fn opening_queue_with_new_config_also_changes_settings_of_existing_handles() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let first = broker.queue_with("q", tries(2)).unwrap();
@@ -53,7 +53,7 @@ fn queue_with_changes_the_settings_of_open_handles() {
 }
 
 #[test]
-fn push_to_a_queue_without_stored_settings_changes_no_other_job() {
+fn push_to_queue_without_stored_settings_does_not_apply_default_attempt_limit_to_other_jobs() {
     let world = SimulatedDir::new();
     let broker = world.open();
     // A share consumer stores no settings, like a queue of an earlier release.
@@ -74,7 +74,7 @@ fn push_to_a_queue_without_stored_settings_changes_no_other_job() {
 }
 
 #[test]
-fn dead_letter_topic_is_found_without_a_member() {
+fn dead_letters_in_custom_topic_are_listed_without_opening_the_queue() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("failed");
@@ -115,7 +115,7 @@ fn queue_opens_with_new_settings_on_a_full_disk() {
 }
 
 #[test]
-fn first_open_of_a_queue_keeps_imported_dead_letters() {
+fn first_open_of_queue_keeps_dead_letters_copied_from_another_broker() {
     let (source, target) = (SimulatedDir::new(), SimulatedDir::new());
     let (from, to) = (source.open(), target.open());
     let queue = from.queue("q").unwrap();
@@ -132,7 +132,7 @@ fn first_open_of_a_queue_keeps_imported_dead_letters() {
 }
 
 #[test]
-fn corrupt_settings_are_an_error_until_they_are_set_again() {
+fn corrupt_stored_queue_settings_fail_queue_open_until_new_settings_are_given() {
     let world = SimulatedDir::new();
     let broker = world.open();
     for name in ["damaged", "intact"] {

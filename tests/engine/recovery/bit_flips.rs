@@ -50,7 +50,7 @@ fn read_everything(partition: &Partition, end: i64) -> Result<usize> {
 
 /// Defends D6.
 #[test]
-fn no_bit_flip_yields_wrong_record() {
+fn bit_flips_in_segment_files_never_yield_a_wrong_record() {
     const COUNT: i64 = 20;
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(600).index_interval_bytes(200));

@@ -68,7 +68,7 @@ fn fetch_does_not_mistake_corruption_for_offset_gap() {
 }
 
 #[test]
-fn wrong_time_index_timestamp_hides_no_record() {
+fn corrupt_time_index_timestamp_does_not_make_lookup_skip_records() {
     for from_end in [12, 24] {
         let store = store(OnCorruption::Fail);
         let index = store.file("00000000000000000000.timeindex");
@@ -103,7 +103,7 @@ fn timestamp_lookup_never_returns_corrupt_base_offset() {
 }
 
 #[test]
-fn lowered_last_offset_delta_hides_no_record() {
+fn corrupt_smaller_last_offset_delta_does_not_make_fetch_skip_records() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(400));
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();

@@ -261,7 +261,7 @@ fn recovery_follows_decision_table_for_middle_segments() {
 }
 
 #[test]
-fn truncating_unacknowledged_batch_keeps_leader_epoch() {
+fn recovery_that_truncates_only_an_unacknowledged_batch_does_not_bump_leader_epoch() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     send_each(&broker, ["a"]);

@@ -59,7 +59,7 @@ fn deleted_records_stay_deleted_when_checkpoint_is_damaged() {
 
 /// Earlier releases wrote no second copy.
 #[test]
-fn damaged_checkpoint_without_copy_is_reported() {
+fn corrupt_checkpoint_file_without_backup_copy_is_reported_on_open() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, (0..20_u8).map(|value| [value]));
@@ -80,7 +80,7 @@ fn damaged_checkpoint_without_copy_is_reported() {
 
 /// Defends D8.
 #[test]
-fn damaged_topic_file_is_restored_from_copy() {
+fn corrupt_topic_file_is_restored_from_its_backup_copy() {
     for (what, damage) in &DAMAGES[..3] {
         let store = TestDir::new();
         let broker = store.open_with_topic(2, no_fsync());
@@ -187,7 +187,7 @@ fn all_zero_segment_is_reported_as_zeros() {
 
 /// Releases that predate the copy do not update it.
 #[test]
-fn stale_topic_file_copy_hides_no_partition() {
+fn restoring_topic_file_from_outdated_backup_copy_keeps_partitions_added_later() {
     let store = TestDir::new();
     let broker = store.open_with_topic(2, no_fsync());
     broker.close().unwrap();

@@ -208,7 +208,7 @@ fn torn_tail_of_any_length_is_truncated_and_reported() {
 }
 
 #[test]
-fn zero_tail_is_dropped_and_garbage_tail_is_quarantined() {
+fn recovery_discards_trailing_zeros_of_segment_but_quarantines_trailing_garbage() {
     for (tail, is_preallocated) in [(vec![0; 10_000], true), (vec![0xab; 10_000], false)] {
         let store = TestDir::new();
         let broker = store.open_with_topic(1, no_fsync());
@@ -272,7 +272,7 @@ fn assert_recovers_by_truncation(store: &TestDir, kept: usize) -> thalweg::Cut {
 }
 
 #[test]
-fn torn_sealed_segment_truncates_all_later_segments() {
+fn torn_write_in_sealed_segment_makes_recovery_drop_all_later_segments() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     let content = fs::read(&logs[1]).unwrap();
@@ -286,7 +286,7 @@ fn torn_sealed_segment_truncates_all_later_segments() {
 
 /// Defends D6.
 #[test]
-fn short_segment_truncates_log_instead_of_leaving_gap() {
+fn recovery_truncates_log_at_shortened_middle_segment_instead_of_leaving_offset_gap() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     let content = fs::read(&logs[1]).unwrap();
@@ -297,7 +297,7 @@ fn short_segment_truncates_log_instead_of_leaving_gap() {
 }
 
 #[test]
-fn corrupt_batch_length_is_quarantined_not_discarded_as_torn() {
+fn recovery_quarantines_batch_with_corrupt_length_instead_of_discarding_it_as_torn_write() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     for path in logs[1..].iter() {
@@ -564,7 +564,7 @@ fn missing_or_corrupt_index_files_lose_no_records() {
 }
 
 #[test]
-fn logs_without_topic_file_are_adopted() {
+fn partition_directories_without_topic_file_are_imported_on_open() {
     let store = TestDir::new();
     let broker = store.open_with_topic(2, TopicConfig::new());
     send_each(&broker, ["a"]);

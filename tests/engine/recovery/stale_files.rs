@@ -31,7 +31,7 @@ fn append_and_compact(store: &TestDir, unique_key: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn stale_leftover_does_not_replace_a_newer_segment() {
+fn stale_swap_cleaned_or_deleted_file_does_not_replace_newer_segment() {
     for suffix in ["log.swap", "log.cleaned", "log.deleted"] {
         let store = TestDir::new();
         append_and_compact(&store, "first");
@@ -44,7 +44,7 @@ fn stale_leftover_does_not_replace_a_newer_segment() {
 }
 
 #[test]
-fn only_copy_of_a_segment_is_kept_and_reported() {
+fn cleaned_or_deleted_file_that_is_the_only_copy_of_a_segment_is_kept_and_reported() {
     for suffix in ["log.cleaned", "log.deleted"] {
         let store = TestDir::new();
         let expected = append_and_compact(&store, "first");
@@ -61,7 +61,7 @@ fn only_copy_of_a_segment_is_kept_and_reported() {
 }
 
 #[test]
-fn only_copy_of_a_partition_is_kept_and_reported() {
+fn delete_suffixed_directory_that_is_the_only_copy_of_a_partition_is_kept_and_reported() {
     let store = TestDir::new();
     append_and_compact(&store, "first");
     let renamed = store.dir.path().join(format!("t-0.{}-delete", "a".repeat(32)));
@@ -71,7 +71,7 @@ fn only_copy_of_a_partition_is_kept_and_reported() {
 }
 
 #[test]
-fn temporary_name_linked_to_a_live_file_does_not_destroy_it() {
+fn stale_temporary_file_hard_linked_to_topic_file_does_not_corrupt_topic_file() {
     let store = TestDir::new();
     store.open_with_topic(1, no_fsync()).close().unwrap();
     let topic_file = store.dir.path().join("t.topic");
@@ -82,7 +82,7 @@ fn temporary_name_linked_to_a_live_file_does_not_destroy_it() {
 }
 
 #[test]
-fn time_index_with_lost_entries_hides_no_record() {
+fn time_index_with_missing_entries_does_not_make_lookup_skip_records() {
     const ENTRY_LEN: usize = 12;
     for kept in [0, 1] {
         let store = TestDir::new();
@@ -124,7 +124,7 @@ fn log_from(log_start: i64, value_len: usize, has_owner: bool) -> TestDir {
 }
 
 #[test]
-fn last_block_is_rewritten_only_if_an_earlier_release_closed_the_log() {
+fn open_rewrites_last_block_of_segment_only_if_an_older_release_closed_the_log() {
     for has_owner in [false, true] {
         let (store, disk) = (log_from(0, 10, has_owner), SimulatedDisk::new());
         let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
@@ -134,7 +134,7 @@ fn last_block_is_rewritten_only_if_an_earlier_release_closed_the_log() {
 }
 
 #[test]
-fn checkpoint_of_another_log_hides_no_record() {
+fn checkpoint_file_copied_from_another_log_is_reported_and_causes_no_record_loss() {
     // Without owner entries, the second copy or the batch positions reveal the mismatch.
     for (has_owner, value_len, files, left) in
         [(true, 5, 1, 17), (true, 5, 2, 20), (false, 5, 1, 17), (false, 2, 2, 20)]
@@ -154,7 +154,7 @@ fn checkpoint_of_another_log_hides_no_record() {
 }
 
 #[test]
-fn checkpoint_stays_valid_when_its_directory_moves_to_another_topic() {
+fn checkpoint_file_stays_valid_when_partition_directory_is_moved_to_another_topic() {
     let (source, store) = (log_from(12, 5, true), log_from(0, 5, true));
     fs::remove_file(source.file("thalweg-topic.copy")).unwrap();
     fs::remove_dir_all(store.dir.path().join("t-0")).unwrap();
@@ -165,7 +165,7 @@ fn checkpoint_stays_valid_when_its_directory_moves_to_another_topic() {
 }
 
 #[test]
-fn interrupted_creation_of_a_dead_letter_topic_is_never_adopted() {
+fn dead_letter_topic_has_its_full_config_or_is_absent_after_power_cut_during_creation() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
     let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();

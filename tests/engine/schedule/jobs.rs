@@ -15,7 +15,7 @@ fn backlog(broker: &Broker) -> i64 {
 /// No job is finished, so the backlog must equal the number of due jobs, whether or not the timer wheel has sent them
 /// yet.
 #[test]
-fn backlog_counts_each_due_job_once() {
+fn queue_backlog_counts_each_due_scheduled_job_exactly_once() {
     for seed in 0..4 {
         let (mut random, mut world, mut jobs) = (Random(seed), ScheduleFixture::new(1, no_fsync()), Vec::new());
         drop(world.broker().queue("t").unwrap());
@@ -46,7 +46,7 @@ fn backlog_counts_each_due_job_once() {
 }
 
 #[test]
-fn backlog_counts_due_jobs_that_a_full_disk_holds_back() {
+fn queue_backlog_counts_due_scheduled_jobs_that_cannot_be_appended_to_full_disk() {
     const ENOSPC: i32 = 28;
     let world = ScheduleFixture::new(1, no_fsync());
     let (_queue, start) = (world.broker().queue("t").unwrap(), now(&world.disk));
@@ -135,7 +135,7 @@ fn power_cut_during_topic_deletion_leaks_no_record_to_recreated_topic() {
 }
 
 #[test]
-fn longest_delays_saturate_and_survive_restarts() {
+fn jobs_scheduled_with_maximum_delay_do_not_overflow_and_survive_restarts() {
     let mut world = ScheduleFixture::new(1, no_fsync());
     let queue = world.broker().queue("t").unwrap();
     let acks = [queue.push_after(Duration::MAX, "never"), queue.push_at(i64::MAX - 1, "never")];

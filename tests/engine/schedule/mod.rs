@@ -175,7 +175,7 @@ fn damage(dir: &Path, slot: i64, at: usize) {
 /// The later slots are corrupted, so that reading one would be counted. `THALWEG_SCHEDULED=10000000` runs the test with
 /// ten million records.
 #[test]
-fn open_reads_only_current_hour_of_schedule() {
+fn open_reads_only_scheduled_records_due_in_the_current_hour() {
     let requested = std::env::var("THALWEG_SCHEDULED").ok();
     let count: i64 = requested.as_ref().map_or(2000, |count| count.parse().unwrap());
     let store = TestDir::new();
@@ -229,7 +229,7 @@ fn corrupt_schedule_entry_loses_only_that_record() {
 }
 
 #[test]
-fn record_due_in_300_hours_is_written_three_times() {
+fn record_scheduled_300_hours_ahead_is_written_twice_to_schedule_and_once_to_its_topic() {
     let world = ScheduleFixture::new(1, no_fsync());
     let at = now(&world.disk) + 300 * HOUR_MS;
     schedule(world.broker(), "v", at);
@@ -409,7 +409,7 @@ fn power_cut_loses_no_scheduled_record() {
 }
 
 #[test]
-fn due_time_follows_wall_clock() {
+fn due_time_of_scheduled_record_follows_wall_clock_changes() {
     let world = ScheduleFixture::new(1, no_fsync());
     schedule(world.broker(), "v", now(&world.disk) + 10_000);
     world.disk.clock().set_wall_clock(-HOUR_MS);
@@ -548,7 +548,7 @@ fn undeliverable_record_is_rejected_at_schedule_time() {
 }
 
 #[test]
-fn records_that_changed_topic_rejects_are_counted_as_lost() {
+fn scheduled_records_whose_topic_was_deleted_or_now_rejects_them_are_counted_as_lost() {
     let world = ScheduleFixture::new(1, no_fsync());
     let (broker, at) = (world.broker(), now(&world.disk) + 1000);
     for topic in ["gone", "compacted", "short"] {
@@ -608,7 +608,7 @@ fn store_limit_applies_to_scheduled_records() {
 
 /// A failed sync makes the partition read-only until the next open.
 #[test]
-fn records_for_failed_partition_wait_until_it_recovers() {
+fn scheduled_records_for_failed_partition_are_delivered_after_reopen() {
     let mut world = ScheduleFixture::new(2, TopicConfig::new());
     let at = now(&world.disk) + 1000;
     let producer_of_both = producer(world.broker());
@@ -632,7 +632,7 @@ fn records_for_failed_partition_wait_until_it_recovers() {
 /// The failed slot's hour still ends, its delivered records are not repeated when the wheel wraps around, and its later
 /// records are still delivered.
 #[test]
-fn failed_schedule_slot_does_not_block_other_slots() {
+fn failed_sync_of_one_hour_of_schedule_does_not_block_records_due_in_other_hours() {
     for is_reopened in [false, true] {
         let mut world = ScheduleFixture::new(1, no_fsync());
         let at = now(&world.disk) + HOUR_MS;
@@ -723,7 +723,7 @@ fn successfully_cancelled_record_is_never_delivered() {
 }
 
 #[test]
-fn unused_schedule_causes_no_io() {
+fn broker_without_scheduled_records_does_no_schedule_io() {
     let world = ScheduleFixture::new(1, no_fsync());
     let operations = world.disk.operations();
     world.advance(300 * HOUR);
@@ -782,7 +782,7 @@ impl Random {
 ///
 /// Defends D20.
 #[test]
-fn random_operations_deliver_exactly_the_due_records() {
+fn random_schedule_operations_deliver_exactly_the_due_records() {
     for seed in 0..8 {
         random_schedule(seed, false);
         random_schedule(seed, true);

@@ -129,7 +129,7 @@ fn eight_workers_process_each_record_once() {
 }
 
 #[test]
-fn records_accepted_above_start_offset_leave_backlog() {
+fn backlog_excludes_accepted_records_while_an_earlier_record_is_unfinished() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -175,7 +175,7 @@ fn retry_backoff_grows_and_survives_restart() {
 }
 
 #[test]
-fn postponement_survives_restart_and_clock_change() {
+fn postponed_record_stays_delayed_across_restart_and_wall_clock_change() {
     let world = SimulatedDir::new();
     let day = 24 * 3600 * SECOND;
     for (clock_jump, waits) in [(0, 2 * day), (-400 * 24 * 3600 * 1000, 3 * day)] {
@@ -394,7 +394,7 @@ fn poison_record_that_kills_process_is_isolated_and_dead_lettered() {
 }
 
 #[test]
-fn record_that_fails_whole_polls_is_isolated_and_dead_lettered() {
+fn record_that_makes_consumer_release_whole_polls_is_delivered_alone_and_dead_lettered() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 500);
@@ -487,7 +487,7 @@ fn close_releases_jobs_that_outlast_grace_period() {
 }
 
 #[test]
-fn implicit_acknowledgement_accepts_previous_poll() {
+fn implicit_acknowledgement_mode_accepts_records_of_previous_poll() {
     let world = SimulatedDir::new();
     for (polls, expected) in [(1, 0), (2, 2)] {
         let broker = world.open();
@@ -518,7 +518,7 @@ fn implicit_acknowledgement_accepts_previous_poll() {
 }
 
 #[test]
-fn explicit_acknowledgement_is_required_for_all_records_and_atomic() {
+fn explicit_mode_requires_acknowledging_every_polled_record_and_applies_acks_atomically() {
     let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 10);
@@ -570,7 +570,7 @@ fn renewed_record_is_returned_by_next_poll() {
 
 /// Defends D21.
 #[test]
-fn deleted_unfinished_records_count_as_lost() {
+fn records_deleted_before_being_acknowledged_count_as_lost() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -610,7 +610,7 @@ fn retention_keeps_records_until_they_are_accepted() {
 }
 
 #[test]
-fn max_waiting_records_blocks_new_deliveries() {
+fn new_records_are_not_delivered_while_max_waiting_records_await_retry() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 200);
@@ -679,7 +679,7 @@ fn system_suspend_does_not_expire_acquisition_lock() {
 }
 
 #[test]
-fn share_topic_order_rotates_or_follows_subscription() {
+fn share_topic_order_setting_delivers_topics_round_robin_or_in_subscription_order() {
     for (order, expected) in [(ShareTopicOrder::Rotate, "abab"), (ShareTopicOrder::Subscription, "aabb")] {
         let store = TestDir::new();
         let broker = store.open();

@@ -81,7 +81,7 @@ fn acknowledgement_that_fails_on_full_disk_can_be_retried() {
 }
 
 #[test]
-fn lock_expiry_backs_off_while_state_cannot_be_written() {
+fn expiring_acquisition_lock_is_retried_with_backoff_while_share_state_is_unwritable() {
     let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -213,7 +213,7 @@ fn workers_survive_topic_deletion_and_read_recreated_topic() {
 }
 
 #[test]
-fn deleting_isolated_poison_record_unblocks_others() {
+fn deleting_topic_of_running_suspected_poison_record_unblocks_records_of_other_topics() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let twice = || config().share_delivery_count_limit(2).share_retry_backoff(Duration::ZERO);
@@ -272,7 +272,7 @@ fn added_partitions_are_delivered_from_first_record() {
 
 /// A subscribe that fails halfway must not make the retry deliver older records.
 #[test]
-fn latest_reset_holds_after_failed_subscribe() {
+fn auto_offset_reset_latest_still_skips_old_records_when_failed_subscribe_is_retried() {
     let world = SimulatedDir::new();
     let broker = world.open();
     broker.create_topic("t", 3, TopicConfig::new()).unwrap();
@@ -330,7 +330,7 @@ fn key_ordered_group_can_be_joined_after_records_are_deleted() {
 }
 
 #[test]
-fn compacted_record_unblocks_next_record_of_its_key() {
+fn compacting_away_unfinished_record_unblocks_next_record_with_same_key() {
     let store = TestDir::new();
     let broker = store.open();
     let topic = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(Durability::Os);
@@ -353,7 +353,7 @@ fn compacted_record_unblocks_next_record_of_its_key() {
 }
 
 #[test]
-fn join_racing_with_group_deletion_is_consistent() {
+fn join_racing_with_share_group_deletion_succeeds_only_if_group_exists_afterwards() {
     let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -371,7 +371,7 @@ fn join_racing_with_group_deletion_is_consistent() {
 }
 
 #[test]
-fn offset_reset_racing_with_retention_keeps_records() {
+fn records_at_reset_share_offset_are_not_deleted_by_concurrent_retention() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let topic = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300);
@@ -475,7 +475,7 @@ fn dead_letters_are_written_once_during_concurrent_topic_deletions() {
 }
 
 #[test]
-fn poll_can_be_accepted_after_its_first_records_are_deleted() {
+fn polled_records_can_be_acknowledged_after_the_first_of_them_are_deleted() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -490,7 +490,7 @@ fn poll_can_be_accepted_after_its_first_records_are_deleted() {
 }
 
 #[test]
-fn batch_optimized_acquire_returns_one_record_per_key() {
+fn batch_optimized_acquire_mode_with_key_ordering_returns_one_record_per_key() {
     let store = TestDir::new();
     let broker = store.open();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();

@@ -231,7 +231,7 @@ fn topic_deletion_and_close_interrupt_throttled_compaction() {
 }
 
 #[test]
-fn compact_and_delete_policy_applies_both() {
+fn compact_and_delete_policy_applies_both_compaction_and_retention() {
     let simulated = SimulatedBroker::new(manual_compaction());
     let broker = &simulated.broker;
     let day = Duration::from_secs(86_400);
@@ -329,7 +329,7 @@ fn start_of(broker: &Broker) -> Offset {
 
 /// The process has crashed while it replaced segments with a compacted `.swap` file.
 #[test]
-fn read_only_broker_sees_interrupted_swap_as_recovery_would() {
+fn read_only_broker_reads_same_records_as_recovery_after_interrupted_compaction_swap() {
     let store = TestDir::new();
     let broker = store.open_with(manual_compaction());
     broker.create_topic("t", 1, compacted()).unwrap();

@@ -12,7 +12,7 @@ use crate::support::{Random, Watchdog, tp, values_by_offset};
 
 /// The reserve file is deleted, or replaced by a symlink, a larger file or a directory.
 #[test]
-fn tampered_reserve_file_does_not_prevent_open() {
+fn deleted_or_replaced_disk_space_reserve_file_does_not_prevent_open() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let reserve = data.join("thalweg.reserve");
@@ -49,8 +49,8 @@ fn tampered_reserve_file_does_not_prevent_open() {
 
 /// Repeatedly fills a disk that has a reserve, closes or kills the broker, reopens it and frees space.
 #[test]
-fn full_disk_with_reserve_loses_no_acknowledged_record() {
-    let _watchdog = Watchdog::new("full_disk_with_reserve_loses_no_acknowledged_record");
+fn repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record() {
+    let _watchdog = Watchdog::new("repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record");
     for seed in 1..8u64 {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
@@ -242,8 +242,8 @@ fn durable_records_survive_power_cuts_on_full_disk() {
 }
 
 #[test]
-fn reserve_larger_than_disk_leaves_space_for_records() {
-    let _watchdog = Watchdog::new("reserve_larger_than_disk_leaves_space_for_records");
+fn disk_space_reserve_configured_larger_than_disk_still_leaves_space_for_records() {
+    let _watchdog = Watchdog::new("disk_space_reserve_configured_larger_than_disk_still_leaves_space_for_records");
     struct Mounted(tempfile::TempDir);
     impl Drop for Mounted {
         fn drop(&mut self) {

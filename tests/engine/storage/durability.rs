@@ -109,7 +109,7 @@ fn interval_mode_acknowledges_nothing_after_failed_sync() {
 ///
 /// Defends D5.
 #[test]
-fn fsync_record_is_synced_after_topic_changes_to_os() {
+fn record_with_fsync_durability_is_synced_after_topic_changes_to_os_durability() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SimulatedDisk::new();
     let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
@@ -211,7 +211,7 @@ fn data_only_in_page_cache_is_not_treated_as_durable() {
 ///
 /// Defends D1 and D15.
 #[test]
-fn tail_of_killed_process_is_verified_before_sync_counts() {
+fn recovery_after_kill_checks_unsynced_tail_on_device_before_treating_it_as_durable() {
     for is_read in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
@@ -243,7 +243,7 @@ fn tail_of_killed_process_is_verified_before_sync_counts() {
 ///
 /// Defends D6.
 #[test]
-fn page_cache_is_trusted_only_within_same_boot() {
+fn recovery_trusts_unsynced_data_in_page_cache_only_if_machine_has_not_rebooted() {
     for has_boot_id in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
@@ -280,7 +280,7 @@ fn page_cache_is_trusted_only_within_same_boot() {
 ///
 /// Defends D15.
 #[test]
-fn io_error_removes_running_marker() {
+fn io_error_removes_marker_file_that_lets_next_open_trust_page_cache() {
     const ENOSPC: i32 = 28;
     for (fault, stays) in [
         (None, true),

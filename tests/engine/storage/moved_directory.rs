@@ -39,7 +39,7 @@ fn assert_untouched(data: &Path) {
 
 /// Defends D18.
 #[test]
-fn backup_renamed_over_open_directory_is_not_modified() {
+fn running_broker_does_not_modify_backup_renamed_to_its_directory_path() {
     let dir = tempfile::tempdir().unwrap();
     let [data, backup, old] = ["data", "backup", "old"].map(|name| dir.path().join(name));
     let broker = with_backup(&data, &backup);
@@ -74,7 +74,7 @@ fn open_broker_does_not_follow_retargeted_symlink() {
 
 /// Defends D18.
 #[test]
-fn backup_moved_into_open_directory_is_not_modified() {
+fn running_broker_does_not_modify_backup_files_moved_into_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     let [data, backup] = ["data", "backup"].map(|name| dir.path().join(name));
     let broker = with_backup(&data, &backup);

@@ -18,8 +18,8 @@ use crate::support::{Random, Watchdog, tp, values_before_error, values_by_offset
 /// Sends records with mixed durability while the topic's settings change and the broker restarts. Then simulates power
 /// cuts, and runs the offline tools and recovery on each result.
 #[test]
-fn acknowledged_durability_holds_across_random_power_cuts() {
-    let _watchdog = Watchdog::new("acknowledged_durability_holds_across_random_power_cuts");
+fn records_acknowledged_as_durable_survive_random_power_cuts() {
+    let _watchdog = Watchdog::new("records_acknowledged_as_durable_survive_random_power_cuts");
     let mut error_counts: BTreeMap<String, usize> = BTreeMap::new();
     for seed in 1..12u64 {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));

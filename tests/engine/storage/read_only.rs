@@ -38,7 +38,7 @@ fn read_to_end(partition: &Partition, mut offset: Offset) -> Offset {
 }
 
 #[test]
-fn read_only_partition_follows_appends_rolls_and_deletions() {
+fn read_only_partition_sees_owners_appends_segment_rolls_and_deletions() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(600).index_interval_bytes(100));
     let reader = open_read_only(store.dir.path()).unwrap();
@@ -141,7 +141,7 @@ fn partially_written_batch_is_invisible_to_read_only_broker() {
 
 /// The owner appends, rolls segments and enforces retention.
 #[test]
-fn read_only_brokers_keep_up_with_busy_owner() {
+fn read_only_brokers_keep_up_with_continuously_writing_broker() {
     for durability in [Durability::Os, Durability::Fsync] {
         let store = TestDir::new();
         let config = TopicConfig::new().durability(durability).internal_segment_bytes(2000).index_interval_bytes(200);
@@ -180,7 +180,7 @@ fn append_and_retain(broker: &Broker, count: Offset) -> Offset {
 }
 
 #[test]
-fn read_only_broker_follows_segments_after_segment_bytes_is_raised() {
+fn read_only_broker_reads_growing_segments_after_segment_bytes_is_raised() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(5_000));
     let reader = open_read_only(store.dir.path()).unwrap();

@@ -47,14 +47,14 @@ fn survives_eviction(initial: Durability, altered: Option<Durability>, requested
 }
 
 #[test]
-fn fsync_record_survives_file_handle_eviction() {
+fn record_with_fsync_durability_survives_power_cut_after_file_handle_eviction() {
     assert!(survives_eviction(Durability::Fsync, None, Durability::Fsync), "control");
     assert!(survives_eviction(Durability::Interval, None, Durability::Fsync), "interval");
     assert!(survives_eviction(Durability::Os, None, Durability::Fsync), "os");
 }
 
 #[test]
-fn topic_altered_to_fsync_syncs_before_evicting_file_handle() {
+fn topic_changed_to_fsync_durability_syncs_segment_before_evicting_its_file_handle() {
     assert!(survives_eviction(Durability::Os, Some(Durability::Fsync), Durability::Os));
 }
 
@@ -125,7 +125,7 @@ fn failed_sync_in_group_commit_fails_only_its_partition() {
 
 /// A record requests `Fsync` in an `Fsync` topic. The topic is changed to `Os` before the sync runs.
 #[test]
-fn record_durability_holds_after_topic_durability_is_lowered() {
+fn per_record_durability_is_honored_after_topic_durability_is_lowered() {
     for by_flush in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let disk = SimulatedDisk::new();
@@ -170,7 +170,7 @@ fn awaited_fsync_record_completes_after_topic_durability_is_lowered() {
 }
 
 #[test]
-fn interval_record_in_os_topic_is_synced_within_flush_interval() {
+fn record_with_interval_durability_is_synced_in_time_although_topic_has_os_durability() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SimulatedDisk::new();
     let broker = disk.open_broker(dir.path().join("data"), BrokerConfig::new()).unwrap();

@@ -64,7 +64,7 @@ fn delete_records_is_durable_across_restarts() {
 }
 
 #[test]
-fn keep_policy_deletes_records_only_on_request() {
+fn cleanup_policy_keep_ignores_retention_limits_but_allows_delete_records() {
     let store = TestDir::new();
     let config = small().retention(Some(Duration::from_millis(1))).retention_bytes(Some(1));
     drop(with_records(&store, config.cleanup_policy(CleanupPolicy::Keep)));
@@ -89,7 +89,7 @@ fn offsets_continue_after_all_records_are_deleted() {
 
 /// Defends D9.
 #[test]
-fn active_segment_is_deleted_with_its_last_record() {
+fn active_segment_is_deleted_once_delete_records_removes_its_last_record() {
     for config in [small(), no_fsync(), no_fsync().preallocate(true)] {
         let store = TestDir::new();
         let broker = with_records(&store, config);
@@ -174,7 +174,7 @@ fn time_retention_deletes_all_expired_segments_including_active() {
 }
 
 #[test]
-fn future_timestamp_retains_its_segment_and_later_ones() {
+fn record_with_future_timestamp_stops_time_retention_at_its_segment() {
     let store = TestDir::new();
     let limits = small().retention(Some(Duration::from_secs(3600))).message_timestamp_after_max(Duration::MAX);
     let broker = store.open_with_topic(1, limits);
@@ -264,7 +264,7 @@ fn delete_records_after_close_fails_and_changes_nothing() {
 }
 
 #[test]
-fn adopted_log_has_unlimited_retention() {
+fn log_imported_without_topic_file_gets_unlimited_retention() {
     let store = TestDir::new();
     with_records(&store, no_fsync().internal_segment_bytes(1000)).close().unwrap(); // timestamps from 1970
     fs::remove_file(store.dir.path().join("t.topic")).unwrap();

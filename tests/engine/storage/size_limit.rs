@@ -83,7 +83,7 @@ fn full_store_rejects_records_until_some_are_deleted() {
 }
 
 #[test]
-fn deleting_all_records_of_active_segments_frees_store() {
+fn deleting_all_records_of_active_segments_frees_space_under_store_limit() {
     let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::Refuse));
     // All records are in active segments.
@@ -172,7 +172,7 @@ fn log_start(broker: &Broker, topic: &str) -> i64 {
 }
 
 #[test]
-fn drop_oldest_evicts_oldest_records_across_topics() {
+fn drop_oldest_policy_evicts_oldest_records_across_topics() {
     let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     let topics = ["old", "new", "compacted"];
@@ -216,7 +216,7 @@ fn drop_oldest_evicts_oldest_records_across_topics() {
 }
 
 #[test]
-fn drop_oldest_evicts_active_segment_as_last_resort() {
+fn drop_oldest_policy_evicts_active_segment_as_last_resort() {
     let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     for topic in ["a", "b"] {
@@ -239,7 +239,7 @@ fn drop_oldest_evicts_active_segment_as_last_resort() {
 }
 
 #[test]
-fn drop_oldest_never_evicts_compacted_or_internal_topics() {
+fn drop_oldest_policy_never_evicts_compacted_or_internal_topics() {
     let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().cleanup_policy(CleanupPolicy::Compact)).unwrap();
@@ -254,7 +254,7 @@ fn drop_oldest_never_evicts_compacted_or_internal_topics() {
 }
 
 #[test]
-fn drop_oldest_accepts_sender_that_outpaces_syncs() {
+fn drop_oldest_policy_accepts_all_records_when_producer_is_faster_than_fsync() {
     let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().durability(Durability::Fsync)).unwrap();

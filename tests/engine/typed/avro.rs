@@ -179,7 +179,7 @@ fn incompatible_schema_is_rejected_before_first_record() {
 }
 
 #[test]
-fn registry_prefix_is_used_only_when_configured() {
+fn schema_registry_wire_prefix_is_used_only_when_configured() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send(&broker, avro("\"int\"").with_prefix(258), &3);

@@ -222,7 +222,7 @@ fn undeserializable_record_blocks_only_its_partition() {
 }
 
 #[test]
-fn failed_record_is_retried_on_next_poll() {
+fn record_that_failed_to_deserialize_is_retried_on_next_poll() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["1", "2"]);

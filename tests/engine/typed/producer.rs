@@ -85,7 +85,7 @@ fn null_is_not_passed_to_serializer() {
 }
 
 #[test]
-fn serializer_headers_follow_record_headers() {
+fn headers_added_by_serializer_come_after_the_records_own_headers() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let typed =

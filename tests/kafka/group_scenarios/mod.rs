@@ -87,7 +87,7 @@ scenarios! {
 }
 
 #[test]
-fn every_script_has_a_test() {
+fn every_group_scenario_script_file_has_a_test() {
     let names = fs::read_dir(scripts()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<_> = names.filter_map(|name| Some(name.strip_suffix(".txt")?.replace('-', "_"))).collect();
     names.sort();

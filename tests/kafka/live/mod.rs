@@ -259,7 +259,7 @@ fn kafka_reads_thalweg_transactions() {
 }
 
 #[test]
-fn codecs_and_key_partitioning_match_live_kafka_producer() {
+fn compressed_batches_and_key_partitioning_are_compatible_with_live_kafka_producer() {
     let kafka = KafkaBroker::new();
     let (data, lists, port) = (kafka.path("data"), kafka.path("lists"), kafka.port.to_string());
     let Some(()) = run("codecs.sh", &[&data, &lists, &port]) else { return };

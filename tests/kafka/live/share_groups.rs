@@ -224,7 +224,7 @@ fn kafka_decodes_share_state_that_spans_several_records() {
 
 /// The unit tests of the share record codecs use this fixture.
 #[test]
-fn share_record_fixture_matches_live_kafka() {
+fn share_state_record_fixture_matches_what_live_kafka_writes() {
     let Some(written) = java("ShareRecords.java", &[]) else { return };
     let kept = include_str!("../../fixtures/kafka-4.2.1-share-records.tsv");
     assert!(written.lines().eq(kept.lines()), "{written}");

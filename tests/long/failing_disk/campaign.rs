@@ -222,7 +222,7 @@ fn acknowledged_writes_survive_any_failed_disk_operation() {
 
 /// A negative control: the checks must detect the data loss when a sync is disabled.
 #[test]
-fn omitting_a_sync_point_is_detected() {
+fn negative_control_omitting_an_fsync_is_detected() {
     let missed = [
         (SyncPoint::Commit, "send"),
         (SyncPoint::RecoveredSegment, "open after a kill"),

@@ -242,7 +242,7 @@ impl FaultCase {
 
 /// A negative control: the checks must fail if the model claims an acknowledgement for a record that was never sent.
 #[test]
-fn fabricated_acknowledgement_is_detected() {
+fn negative_control_acknowledgement_of_unsent_record_is_detected() {
     let no_fault = FaultCase { after: usize::MAX, ..FaultCase::new(&crate::scripts::SCRIPTS[0]) };
     for is_fabricated in [false, true] {
         let dir = crate::temp_dir();

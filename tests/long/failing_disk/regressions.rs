@@ -46,7 +46,7 @@ fn log_start(broker: &Broker) -> Offset {
 /// One file open fails while a committed offset must be clamped to a log that lost its tail. Either the broker fails to
 /// open, or the group skips no record.
 #[test]
-fn failed_offsets_replay_does_not_make_group_skip_records() {
+fn io_error_while_loading_committed_offsets_does_not_make_group_skip_records() {
     let dir = crate::temp_dir();
     let data = dir.path().join("data");
     let (disk, broker, producer) = set_up(&data, Durability::Os);
@@ -113,7 +113,7 @@ fn previous_checkpoint_survives_failed_overwrite_on_full_disk() {
 /// A failed write to an empty segment leaves the partition usable. A failed fsync does not, and the error must tell the user to
 /// reopen the broker.
 #[test]
-fn permanently_failed_partition_advises_reopening() {
+fn error_of_permanently_failed_partition_advises_reopening_the_broker() {
     let dir = crate::directory();
     let disk = SimulatedDisk::new();
     let broker = open(&disk, &dir.path().join("data"));

@@ -84,7 +84,7 @@ fn group_invariants_hold_under_random_steps_and_faults() {
 
 /// Negative control: the checks must detect a commit and a seek that bypass the model.
 #[test]
-fn checks_detect_unmodelled_commit_and_seek() {
+fn negative_control_commit_and_seek_unknown_to_the_model_are_detected() {
     let begin = [
         StormStep::Join(0, ConsumerSpec::default()),
         StormStep::Send(0, 5),

@@ -4,7 +4,7 @@ use crate::run;
 use crate::step::{ConsumerSpec, StormStep};
 
 #[test]
-fn partitions_added_during_or_after_a_static_leaders_absence_are_read() {
+fn partitions_added_while_static_group_leader_is_offline_or_after_it_rejoins_are_consumed() {
     let spec = ConsumerSpec { instance: Some(0), ..ConsumerSpec::default() };
     let (leave, come) = (
         [StormStep::Join(0, spec), StormStep::Converge, StormStep::CloseWithoutLeaving(0)],
@@ -105,7 +105,7 @@ fn partition_error_is_dropped_when_the_partition_is_unassigned() {
 }
 
 #[test]
-fn member_that_learns_of_its_removal_from_a_commit_keeps_no_state() {
+fn member_whose_commit_reveals_its_eviction_discards_its_group_state() {
     let manual = ConsumerSpec { group: 1, strategy: 1, topics: 2, ..ConsumerSpec::default() };
     let automatic = ConsumerSpec { auto_commits: true, instance: Some(0), ..manual };
     let replaced = [StormStep::DeleteTopic(0), StormStep::CreateTopic(0), StormStep::Poll(0), StormStep::Poll(4)];

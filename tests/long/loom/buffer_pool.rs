@@ -17,7 +17,7 @@ fn assert_pool_is_idle(memory: &BufferPool) {
 }
 
 #[test]
-fn released_memory_is_granted_to_waiters() {
+fn released_buffer_memory_is_granted_to_waiting_senders() {
     explore(|| {
         let memory = Arc::new(BufferPool::new(2));
         let others = [1, 2].map(|bytes| {
@@ -33,7 +33,7 @@ fn released_memory_is_granted_to_waiters() {
 /// A reservation that is dropped instead of released is leaked for good, and the scenarios must detect that.
 #[test]
 #[should_panic(expected = "bytes were leaked")]
-fn control_dropped_reservation_is_detected_as_leak() {
+fn negative_control_dropped_memory_reservation_is_detected_as_leak() {
     explore(|| {
         let memory = Arc::new(BufferPool::new(2));
         let other = Arc::clone(&memory);
@@ -67,13 +67,13 @@ fn cancel_first_request(forget: bool) {
 }
 
 #[test]
-fn cancelled_request_unblocks_the_next_and_leaks_nothing() {
+fn cancelled_memory_request_unblocks_the_next_request_and_leaks_nothing() {
     explore(|| cancel_first_request(false));
 }
 
 #[test]
 #[should_panic(expected = "the next request was not granted")]
-fn control_leaked_request_blocks_the_next() {
+fn negative_control_leaked_memory_request_blocks_the_next_request() {
     explore(|| cancel_first_request(true));
 }
 

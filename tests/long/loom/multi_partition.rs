@@ -47,32 +47,32 @@ fn advance_both_partitions(check: SecondCheck) {
 }
 
 #[test]
-fn progress_in_two_partitions_is_summed_and_wakes_once() {
+fn waiter_is_woken_once_when_progress_summed_over_two_partitions_reaches_its_target() {
     explore(|| advance_both_partitions(SecondCheck::Counted));
 }
 
 /// If progress before the registration is not counted, the total is never reached.
 #[test]
 #[should_panic(expected = "deadlock")]
-fn control_uncounted_earlier_progress_deadlocks() {
+fn negative_control_ignoring_progress_made_before_waiter_registers_deadlocks() {
     explore(|| advance_both_partitions(SecondCheck::Compared));
 }
 
 #[test]
 #[should_panic(expected = "deadlock")]
-fn control_multi_partition_wait_without_recheck_deadlocks() {
+fn negative_control_multi_partition_wait_without_recheck_after_registering_deadlocks() {
     explore(|| advance_both_partitions(SecondCheck::LeftOut));
 }
 
 #[test]
 #[should_panic]
-fn control_multi_partition_wait_without_fences_fails() {
+fn negative_control_multi_partition_wait_without_memory_fences_fails() {
     explore_with(Flaw::NoFence, || advance_both_partitions(SecondCheck::Counted));
 }
 
 /// One partition advances in two steps, which together reach the total.
 #[test]
-fn each_advance_of_one_partition_is_counted_once() {
+fn two_advances_of_one_partition_each_count_once_toward_waiters_target() {
     explore(|| {
         let partitions = [Partition::new(), Partition::new()];
         let mover = Arc::clone(&partitions[0]);

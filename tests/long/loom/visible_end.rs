@@ -116,7 +116,7 @@ fn published_by_two_threads() {
 }
 
 #[test]
-fn reader_sees_all_data_below_visible_end() {
+fn reader_sees_all_data_below_published_log_end() {
     explore(one_writer);
 }
 
@@ -126,26 +126,26 @@ fn reader_sees_data_made_visible_by_another_thread() {
 }
 
 #[test]
-fn visible_end_never_decreases() {
+fn published_log_end_never_decreases() {
     explore(published_by_two_threads);
 }
 
 #[test]
 #[should_panic]
-fn control_relaxed_ordering_exposes_unwritten_bytes() {
+fn negative_control_relaxed_ordering_exposes_unwritten_bytes_to_reader() {
     explore_with(Flaw::Relaxed, one_writer);
 }
 
 #[test]
 #[should_panic]
-fn control_relaxed_ordering_breaks_publication_through_third_thread() {
+fn negative_control_relaxed_ordering_fails_when_a_third_thread_publishes_log_end() {
     explore_with(Flaw::Relaxed, published_by_syncer);
 }
 
 /// The end is raised before the index has its entry.
 #[test]
 #[should_panic]
-fn control_end_raised_before_append_is_detected() {
+fn negative_control_publishing_log_end_before_append_is_detected() {
     explore(|| {
         let segment = Segment::new();
         let reader = Arc::clone(&segment);

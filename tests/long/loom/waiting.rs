@@ -86,19 +86,19 @@ fn wait_while_end_advances() {
 }
 
 #[test]
-fn waiter_is_woken_when_end_advances() {
+fn waiter_is_woken_when_log_end_advances() {
     explore(wait_while_end_advances);
 }
 
 #[test]
 #[should_panic(expected = "deadlock")]
-fn control_without_fences_a_wake_up_is_lost() {
+fn negative_control_wakeup_is_lost_without_memory_fences() {
     explore_with(Flaw::NoFence, wait_while_end_advances);
 }
 
 #[test]
 #[should_panic(expected = "deadlock")]
-fn control_without_the_second_check_a_wake_up_is_lost() {
+fn negative_control_wakeup_is_lost_without_recheck_after_registering() {
     explore(|| {
         let partition = Partition::new();
         let mover = Arc::clone(&partition);
@@ -114,7 +114,7 @@ fn control_without_the_second_check_a_wake_up_is_lost() {
 
 /// The end advances in two steps, and two waiters wait for different targets.
 #[test]
-fn each_waiter_is_woken_at_its_own_target() {
+fn each_waiter_is_woken_when_log_end_reaches_its_own_target() {
     explore(|| {
         let partition = Partition::new();
         let (mover, far) = (Arc::clone(&partition), Arc::clone(&partition));
@@ -128,7 +128,7 @@ fn each_waiter_is_woken_at_its_own_target() {
 
 /// Two threads advance the end. The smaller value must not undo the larger one if it comes last.
 #[test]
-fn waiter_is_woken_when_two_threads_advance_the_end() {
+fn waiter_is_woken_when_two_threads_advance_log_end() {
     explore(|| {
         let partition = Partition::new();
         let movers = [1, 2].map(|end| {
@@ -153,19 +153,19 @@ fn poll_once(check_again: bool) {
 }
 
 #[test]
-fn pending_task_is_woken() {
+fn pending_async_task_is_woken_when_log_end_advances() {
     explore(|| poll_once(true));
 }
 
 #[test]
 #[should_panic(expected = "never polled again")]
-fn control_task_without_recheck_is_never_woken() {
+fn negative_control_async_task_is_never_woken_without_recheck_after_registering() {
     explore(|| poll_once(false));
 }
 
 #[test]
 #[should_panic(expected = "never polled again")]
-fn control_task_without_fences_is_never_woken() {
+fn negative_control_async_task_is_never_woken_without_memory_fences() {
     explore_with(Flaw::NoFence, || poll_once(true));
 }
 
@@ -239,13 +239,13 @@ fn close_wakes_concurrent_waiter() {
 
 #[test]
 #[should_panic(expected = "deadlock")]
-fn control_waiter_without_recheck_misses_close() {
+fn negative_control_waiter_misses_close_without_recheck_after_registering() {
     explore(|| wait_for_close(false));
 }
 
 /// An interruption ends the current wait or the next one, and is reported exactly once.
 #[test]
-fn interruption_is_delivered_exactly_once() {
+fn interrupt_of_waiter_is_reported_exactly_once() {
     explore(|| {
         let waiter = Arc::new(Waiter::default());
         let interrupting = Arc::clone(&waiter);

@@ -107,13 +107,13 @@ fn two_senders(recheck: Recheck) {
 }
 
 #[test]
-fn concurrent_senders_strand_no_batch() {
+fn no_batch_is_left_unwritten_when_two_senders_race() {
     explore(|| two_senders(Recheck::Enabled));
 }
 
 #[test]
 #[should_panic(expected = "a batch is stranded in the queue")]
-fn control_sender_without_recheck_strands_a_batch() {
+fn negative_control_batch_is_left_unwritten_if_sender_skips_recheck_after_unlock() {
     explore(|| two_senders(Recheck::Disabled));
 }
 
@@ -127,13 +127,13 @@ fn sender_and_sync(recheck: Recheck) {
 }
 
 #[test]
-fn sender_racing_with_sync_strands_no_batch() {
+fn no_batch_is_left_unwritten_when_sender_races_with_fsync() {
     explore(|| sender_and_sync(Recheck::Enabled));
 }
 
 #[test]
 #[should_panic(expected = "a batch is stranded in the queue")]
-fn control_sync_without_recheck_strands_a_batch() {
+fn negative_control_batch_is_left_unwritten_if_syncing_thread_skips_recheck_after_unlock() {
     explore(|| sender_and_sync(Recheck::Disabled));
 }
 
@@ -175,12 +175,12 @@ fn two_completions(recheck: Recheck) {
 }
 
 #[test]
-fn concurrent_completions_run_every_callback() {
+fn every_callback_runs_when_two_threads_complete_sends_concurrently() {
     explore(|| two_completions(Recheck::Enabled));
 }
 
 #[test]
 #[should_panic(expected = "a callback is not run")]
-fn control_without_recheck_a_callback_is_not_run() {
+fn negative_control_callback_is_never_run_without_recheck_after_unlock() {
     explore(|| two_completions(Recheck::Disabled));
 }

@@ -53,7 +53,7 @@ fn script() -> Vec<Op> {
 }
 
 #[test]
-fn compaction_control_script_passes_with_correct_model() {
+fn fixed_compaction_script_passes_when_no_bug_is_injected_into_the_model() {
     for setup in [setup(), Setup { compression: Compression::Lz4, ..setup() }] {
         run_with_injected_bug(&setup, &script(), InjectedBug::Nothing);
     }

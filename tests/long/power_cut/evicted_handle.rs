@@ -38,7 +38,7 @@ fn survives(skipped_sync: Option<SyncPoint>) -> bool {
 }
 
 #[test]
-fn evicted_handle_is_synced_before_it_is_closed() {
+fn segment_file_evicted_from_handle_cache_is_synced_before_it_is_closed() {
     assert!(survives(None));
     assert!(!survives(Some(SyncPoint::EvictedSegment)), "omitting the sync on eviction should lose the record");
 }

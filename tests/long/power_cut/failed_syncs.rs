@@ -38,7 +38,7 @@ fn seeds_of_controls() -> Range<u64> {
 }
 
 #[test]
-fn records_acknowledged_after_a_failed_sync_survive() {
+fn records_acknowledged_after_recovery_from_failed_fsync_survive_power_cut() {
     println!("{}={}", crate::SEED, seeds().start);
     for drops in [DropsCache::Always, DropsCache::UnlessMapped, DropsCache::UnlessHeld] {
         let failure: Vec<_> = seeds().filter_map(|seed| run_scenario(seed, drops).err()).collect();
@@ -52,7 +52,7 @@ fn records_acknowledged_after_a_failed_sync_survive() {
 }
 
 #[test]
-fn omitting_the_cache_drop_is_detected() {
+fn negative_control_not_dropping_page_cache_after_failed_fsync_is_detected() {
     let failure = seeds_of_controls().find_map(|seed| run_scenario(seed, DropsCache::Never).err());
     println!("{failure:?}");
     assert!(failure.is_some());
@@ -60,7 +60,7 @@ fn omitting_the_cache_drop_is_detected() {
 
 /// If the cache cannot be dropped, recovery copies the file instead, and must sync that copy.
 #[test]
-fn omitting_the_sync_of_the_recovery_copy_is_detected() {
+fn negative_control_not_syncing_segment_copied_during_recovery_is_detected() {
     let failure = seeds_of_controls()
         .find_map(|seed| run_scenario_without_sync(seed, DropsCache::UnlessHeld, Some(SyncPoint::RecoveredCopy)).err());
     println!("{failure:?}");

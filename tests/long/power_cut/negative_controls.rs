@@ -46,7 +46,7 @@ fn workload_kind_for(point: SyncPoint) -> WorkloadKind {
 }
 
 #[test]
-fn omitting_any_sync_point_is_detected() {
+fn negative_control_omitting_any_fsync_is_detected() {
     let states = crate::env_number(crate::CONTROLS, 2000) as usize;
     let only = std::env::var(crate::ONLY).ok();
     let mut unnoticed = Vec::new();

@@ -11,7 +11,7 @@ use crate::compacted;
 use crate::scenario::{CrashedDirectory, Scenario, read, send};
 
 #[test]
-fn compacted_records_survive_reappearing_file_names() {
+fn compacted_log_keeps_its_records_when_power_cut_restores_old_file_names() {
     search_compactions(|_| {}).unwrap();
     let lost = search_compactions(delete_leftovers_by_name);
     assert!(lost.is_err(), "the search should detect a recovery that decides by file names alone");
@@ -52,7 +52,7 @@ fn delete_leftovers_by_name(dir: &Path) {
 }
 
 #[test]
-fn records_beyond_the_file_length_stay_lost_after_a_second_cut() {
+fn records_lost_in_one_power_cut_do_not_reappear_after_a_second_power_cut() {
     for (mode, reopens) in [(Durability::Os, false), (Durability::Interval, true)] {
         search_second_cuts(mode, reopens, None).unwrap();
     }

@@ -232,7 +232,7 @@ fn has_aborted(status: ExitStatus) -> bool {
 /// A negative control: the comparison must report each fabricated acknowledgement that a valid directory does not
 /// fulfill.
 #[test]
-fn violated_guarantee_is_detected() {
+fn negative_control_fabricated_acknowledgements_are_detected() {
     let dir = tempfile::tempdir().unwrap();
     create_topics(dir.path(), Durability::Os, false);
     child::write_sample_records(dir.path());

@@ -24,13 +24,13 @@ fn error_after(change: impl FnOnce(&mut Vec<SentRecord>, &mut Vec<Vec<RecordId>>
 }
 
 #[test]
-fn checker_accepts_correct_history() {
+fn order_checker_accepts_correct_send_history() {
     let (sent, logs) = correct_history();
     check(&sent, &logs, false).unwrap();
 }
 
 #[test]
-fn control_reordering_is_detected_even_without_acknowledgements() {
+fn order_checker_detects_reordered_records_even_without_acknowledgements() {
     let swapped = error_after(|_, logs| logs[0].swap(0, 2));
     assert!(swapped.contains("comes after"), "{swapped}");
     let swapped = error_after(|sent, logs| {
@@ -43,7 +43,7 @@ fn control_reordering_is_detected_even_without_acknowledgements() {
 }
 
 #[test]
-fn control_lost_record_is_detected_in_the_middle_and_at_the_end() {
+fn order_checker_detects_record_lost_in_the_middle_or_at_the_end_of_log() {
     for index in [1, 5] {
         let lost = error_after(|_, logs| _ = logs[1].remove(index));
         assert!(lost.contains("was acknowledged at"), "{lost}");
@@ -51,7 +51,7 @@ fn control_lost_record_is_detected_in_the_middle_and_at_the_end() {
 }
 
 #[test]
-fn checker_allows_truncated_log_but_not_gaps() {
+fn order_checker_allows_lost_log_tail_but_not_gaps() {
     let (sent, mut logs) = correct_history();
     logs[1].truncate(4);
     check(&sent, &logs, true).unwrap();
@@ -61,7 +61,7 @@ fn checker_allows_truncated_log_but_not_gaps() {
 }
 
 #[test]
-fn control_duplicate_record_is_detected() {
+fn order_checker_detects_duplicate_record() {
     for reported in [None, Some(Reported::NoOffset), Some(Reported::Ambiguous)] {
         let twice = error_after(|sent, logs| {
             if let Some(reported) = reported {
@@ -75,7 +75,7 @@ fn control_duplicate_record_is_detected() {
 }
 
 #[test]
-fn control_failed_unsent_and_misplaced_records_are_detected() {
+fn order_checker_detects_logged_records_that_failed_were_never_sent_or_are_in_wrong_partition() {
     let failed = error_after(|sent, _| sent[3].reported = Reported::Absent("no".to_owned()));
     assert!(failed.contains("and failed: no"), "{failed}");
     let foreign = error_after(|_, logs| logs[0].push(RecordId { thread: 7, partition: 0, number: 0 }));
@@ -85,7 +85,7 @@ fn control_failed_unsent_and_misplaced_records_are_detected() {
 }
 
 #[test]
-fn control_reordered_missing_and_repeated_callbacks_are_detected() {
+fn order_checker_detects_reordered_missing_and_repeated_callbacks() {
     let calls: Vec<_> = correct_history().1.concat();
     check_callbacks(&calls, calls.len()).unwrap();
     let mut swapped = calls.clone();

@@ -11,7 +11,7 @@ use super::store::group;
 use crate::kafka::relay::{DropDirection, Relay};
 
 #[test]
-fn list_topics_uses_defaults_if_describe_configs_is_denied() {
+fn list_topics_returns_default_topic_config_if_describe_configs_is_denied() {
     let dir = tempfile::tempdir().unwrap();
     let rules = dir.path().join("rules");
     std::fs::write(&rules, "allow * all topic *\ndeny * describe-configs topic closed\n").unwrap();
@@ -39,7 +39,7 @@ fn poll_until(consumer: &mut Consumer, condition: impl Fn(&Consumer) -> bool) {
 }
 
 #[test]
-fn polls_return_while_a_rebalance_waits_for_commits() {
+fn poll_does_not_block_while_rebalance_waits_for_pending_commits() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     for topic in ["t", "other"] {

@@ -95,7 +95,7 @@ fn now() -> i64 {
 }
 
 #[test]
-fn deleted_offsets_count_as_lost_once_unless_they_predate_the_mirror() {
+fn deleted_unreplicated_records_count_as_lost_once_unless_deleted_before_mirror_existed() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let partition = broker.partition(&first_partition("t")).unwrap();
     send_values(&broker, "t", &["a", "b", "c"]);
@@ -157,7 +157,7 @@ fn run_once_returns_while_the_application_keeps_producing() {
 }
 
 #[test]
-fn created_target_topic_inherits_the_local_retention() {
+fn topic_created_on_mirror_target_inherits_retention_of_local_topic() {
     let cluster = server().unwrap();
     let (_dir, broker) = local_with(BrokerConfig::new(), TopicConfig::new().retention(Some(30 * DAY)));
     let retention = |topic| {
@@ -170,7 +170,7 @@ fn created_target_topic_inherits_the_local_retention() {
 }
 
 #[test]
-fn mirrors_to_two_clusters_keep_each_others_unreplicated_records() {
+fn local_records_are_retained_until_both_of_two_mirrors_have_replicated_them() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
     send_values(&broker, "t", &["a"]);
     drop(broker.mirror(config_for(&other)).unwrap());
@@ -184,7 +184,7 @@ fn mirrors_to_two_clusters_keep_each_others_unreplicated_records() {
 }
 
 #[test]
-fn mirror_without_topics_retains_records_of_topics_created_later() {
+fn mirror_matching_no_topic_yet_retains_unreplicated_records_of_topics_created_later() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
     // The first mirror has never had a topic, and the second loses its only one.
     let mirrors = ["later", "t"].map(|topic| broker.mirror(config_for(&other).id(topic).topics(topic)).unwrap());
@@ -202,7 +202,7 @@ fn mirror_without_topics_retains_records_of_topics_created_later() {
 }
 
 #[test]
-fn mirror_retains_records_of_topics_created_after_a_restart() {
+fn mirror_retains_unreplicated_records_of_topics_created_after_a_restart() {
     let (one, other, (dir, broker)) = (server().unwrap(), server().unwrap(), local());
     drop(broker.mirror(config_for(&other).topics("later")).unwrap());
     drop(broker);
@@ -218,7 +218,7 @@ fn group_of(id: &str, cluster: &TestServer) -> String {
 }
 
 #[test]
-fn abandoned_mirror_id_retains_records_until_its_group_is_deleted() {
+fn abandoned_mirror_blocks_record_deletion_until_its_consumer_group_is_deleted() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
     send_values(&broker, "t", &["a"]);
     let old = run_mirror_once(&broker, config_for(&other).id("old"));
@@ -235,7 +235,7 @@ fn abandoned_mirror_id_retains_records_until_its_group_is_deleted() {
 }
 
 #[test]
-fn mirror_without_its_group_counts_losses_from_the_clusters_checkpoint() {
+fn mirror_whose_group_was_deleted_counts_lost_records_from_checkpoint_on_target() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     send_values(&broker, "t", &["a"]);
     run_mirror_once(&broker, config_for(&cluster).id("m"));
@@ -248,7 +248,7 @@ fn mirror_without_its_group_counts_losses_from_the_clusters_checkpoint() {
 }
 
 #[test]
-fn position_in_a_deleted_topic_is_not_reused_and_does_not_block_commits() {
+fn mirror_position_of_deleted_topic_is_discarded_and_other_topics_are_still_committed() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     for topic in ["gone", "again"] {
         broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
@@ -285,7 +285,7 @@ fn newer_mirror_fences_an_older_one_with_the_same_id() {
 }
 
 #[test]
-fn settings_that_would_break_exactly_once_are_rejected() {
+fn mirror_settings_that_would_break_exactly_once_are_rejected() {
     let (_dir, broker) = local();
     let with = |key, value| broker.mirror(MirrorConfig::new("127.0.0.1:1").property(key, value)).map(drop);
     assert!(with("isolation.level", "read_uncommitted").unwrap_err().to_string().contains("isolation.level"));
@@ -299,7 +299,7 @@ fn fill(broker: &Broker, count: usize) -> usize {
 }
 
 #[test]
-fn rejected_record_is_dead_lettered_in_a_full_directory_and_can_be_redriven() {
+fn record_rejected_by_target_is_dead_lettered_despite_store_limit_and_can_be_redriven() {
     let cluster = server().unwrap();
     let (_dir, broker) = local_with(BrokerConfig::new().store_max_bytes(Some(2 << 20)), TopicConfig::new());
     cluster.broker().create_topic("t", 1, TopicConfig::new().max_message_bytes(50_000)).unwrap();
@@ -317,7 +317,7 @@ fn rejected_record_is_dead_lettered_in_a_full_directory_and_can_be_redriven() {
 }
 
 #[test]
-fn records_evicted_from_a_full_directory_are_counted_as_lost_in_the_metrics() {
+fn unmirrored_records_evicted_at_store_limit_are_counted_as_lost_in_metrics() {
     let cluster = server().unwrap();
     let config = BrokerConfig::new().store_max_bytes(Some(3 << 20)).store_full_policy(StoreFullPolicy::DropOldest);
     let config = config.metrics_file(true).metrics_interval(Duration::from_millis(100));
@@ -355,7 +355,7 @@ fn record_exceeding_librdkafkas_limits_is_dead_lettered() {
 }
 
 #[test]
-fn future_timestamp_blocks_only_its_partition_and_expired_one_is_dead_lettered() {
+fn record_too_new_for_target_blocks_only_its_partition_and_too_old_one_is_dead_lettered() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let strict =
         TopicConfig::new().message_timestamp_before_max(DAY).message_timestamp_after_max(Duration::from_secs(60));
@@ -408,25 +408,25 @@ fn mirror_error(denied: &str, password: &str, ends: bool) -> String {
 }
 
 #[test]
-fn rejected_credentials_end_the_run() {
+fn mirror_stops_with_error_when_cluster_rejects_its_credentials() {
     let text = mirror_error("", "wrong", true);
     assert!(text.contains("SASL authentication error"), "{text}");
 }
 
 #[test]
-fn denied_transactional_id_ends_the_run() {
+fn mirror_stops_with_error_when_acl_denies_its_transactional_id() {
     let text = mirror_error("deny alice all transactional-id *", "right", true);
     assert!(text.to_lowercase().contains("transactional id"), "{text}");
 }
 
 #[test]
-fn unreadable_target_settings_stall_the_mirror_instead_of_using_defaults() {
+fn mirror_stalls_instead_of_using_defaults_when_target_topic_config_is_unreadable() {
     let text = mirror_error("deny alice describe-configs topic t", "right", false);
     assert!(text.contains("settings of topic t"), "{text}");
 }
 
 #[test]
-fn group_translation_fails_if_the_target_has_foreign_records() {
+fn group_offset_translation_fails_if_target_has_records_from_other_producers() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     send_values(&broker, "t", &["a", "b", "c"]);
     broker.alter_group_offsets("g", &[(first_partition("t"), 1.into())]).unwrap();
@@ -446,7 +446,7 @@ fn copy_from(cluster: &TestServer) -> (TempDir, Broker, Mirror) {
 }
 
 #[test]
-fn inbound_mirror_copies_a_quiet_topic_under_load_and_fails_if_it_is_recreated() {
+fn inbound_mirror_copies_quiet_topic_beside_busy_one_and_fails_if_source_topic_is_recreated() {
     let cluster = server().unwrap();
     let there = cluster.broker();
     for topic in ["quiet", "busy"] {
@@ -472,7 +472,7 @@ fn inbound_mirror_copies_a_quiet_topic_under_load_and_fails_if_it_is_recreated()
 }
 
 #[test]
-fn inbound_mirror_reports_its_backlog_and_counts_deleted_offsets_once() {
+fn inbound_mirror_reports_backlog_and_counts_records_deleted_on_source_as_lost_once() {
     let cluster = server().unwrap();
     let there = cluster.broker();
     there.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -520,7 +520,7 @@ fn header_with_a_non_utf8_name_is_copied_lossily() {
 }
 
 #[test]
-fn mirror_fenced_in_the_middle_of_a_transaction_ends() {
+fn mirror_stops_when_fenced_in_the_middle_of_a_transaction() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     cluster.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
     let partition = cluster.broker().partition(&first_partition("t")).unwrap();
@@ -542,7 +542,7 @@ fn committed_offset(broker: &Broker, group: &str) -> i64 {
 }
 
 #[test]
-fn group_translation_skips_groups_that_are_ahead_on_the_target() {
+fn group_offset_translation_skips_groups_that_are_ahead_on_the_target() {
     let (cluster, (_dir, broker), (_other, copy)) = (server().unwrap(), local(), local());
     let there = cluster.broker();
     let set = |broker: &Broker, group, at: i64| {
@@ -596,7 +596,7 @@ fn command(dir: &TempDir, arguments: &[&str]) -> (i32, String, String) {
 }
 
 #[test]
-fn command_reports_retention_changes_and_reverts_them_if_it_cannot_connect() {
+fn mirror_command_reports_changes_to_local_retention_and_reverts_them_if_it_cannot_connect() {
     let (files, (dir, broker)) =
         (tempfile::tempdir().unwrap(), local_with(BrokerConfig::new(), TopicConfig::new().retention(Some(DAY))));
     let (closed, cluster) = (authenticated_cluster(files.path(), ""), server().unwrap());
@@ -616,7 +616,7 @@ fn command_reports_retention_changes_and_reverts_them_if_it_cannot_connect() {
 }
 
 #[test]
-fn errors_never_echo_the_value_of_a_setting() {
+fn mirror_errors_never_reveal_the_value_of_a_setting() {
     let (cluster, (dir, broker)) = (server().unwrap(), local());
     broker.close().unwrap();
     for key in
@@ -652,7 +652,7 @@ fn assert_second_batch_is_corrupt(error: &thalweg::Error) {
 }
 
 #[test]
-fn a_corrupt_batch_of_the_cluster_is_reported_and_stops_only_its_partition() {
+fn corrupt_batch_on_remote_cluster_is_reported_and_stops_only_its_partition() {
     let (cluster, dir) = (corrupt_cluster(), tempfile::tempdir().unwrap());
     let broker = Broker::open(dir.path()).unwrap();
     let mirror = broker.mirror(MirrorConfig::from_cluster(cluster.0.local_addr().to_string())).unwrap();

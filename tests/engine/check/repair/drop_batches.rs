@@ -75,7 +75,7 @@ fn store_of(values: &[Vec<u8>]) -> TestDir {
 }
 
 #[test]
-fn corruption_in_any_field_drops_only_that_batch() {
+fn repair_drops_only_the_corrupt_batch_whichever_field_is_damaged() {
     let values: Vec<_> = (0..COUNT).map(value).collect();
     // Base offset (far and near), length (far and near), magic, last offset delta, payload.
     for byte in [2, 7, 9, 11, 16, 26, 80] {
@@ -95,7 +95,7 @@ fn corruption_in_any_field_drops_only_that_batch() {
 }
 
 #[test]
-fn zeroed_pages_drop_only_overlapping_batches() {
+fn repair_drops_only_batches_that_overlap_zeroed_disk_pages() {
     let values: Vec<_> = (0..300).map(|offset| vec![offset as u8 | 1; 100]).collect();
     for has_index in [true, false] {
         let store = store_of(&values);
@@ -116,7 +116,7 @@ fn zeroed_pages_drop_only_overlapping_batches() {
 }
 
 #[test]
-fn batch_embedded_in_a_value_is_not_resurrected() {
+fn repair_does_not_mistake_batch_bytes_inside_record_value_for_real_batch() {
     let forged = store_of(&vec![b"forged".to_vec(); 6]);
     let bytes = fs::read(&logs(&forged)[0]).unwrap();
     for (embedded, wiped) in [(2..3, 0..61), (3..4, 0..61), (3..5, 8..12), (4..6, 16..17), (2..3, 0..75), (3..4, 0..75)]
@@ -132,7 +132,7 @@ fn batch_embedded_in_a_value_is_not_resurrected() {
 }
 
 #[test]
-fn damage_past_the_recovery_point_keeps_later_records_and_offsets() {
+fn repair_of_corruption_past_recovery_point_keeps_later_records_at_their_offsets() {
     let values: Vec<_> = (0..10).map(value).collect();
     let store = store_of(&values[..2]);
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
@@ -150,7 +150,7 @@ fn damage_past_the_recovery_point_keeps_later_records_and_offsets() {
 }
 
 #[test]
-fn missing_segment_is_skipped_only_if_the_loss_is_accepted() {
+fn repair_skips_missing_segment_only_with_accept_loss() {
     let store = store();
     fs::remove_file(&logs(&store)[1]).unwrap();
     assert_eq!(run(&store, &drop_damaged()).left.len(), 1);
@@ -159,7 +159,7 @@ fn missing_segment_is_skipped_only_if_the_loss_is_accepted() {
 }
 
 #[test]
-fn lost_marker_never_commits_an_aborted_transaction() {
+fn repair_of_corrupt_transaction_marker_never_commits_an_aborted_transaction() {
     // Columns: whether the first transaction commits, the overwritten bytes of its marker, whether the indexes remain,
     // and whether its record is visible after the repair.
     for (commits, wiped, has_index, is_visible) in [
@@ -199,7 +199,7 @@ fn lost_marker_never_commits_an_aborted_transaction() {
 }
 
 #[test]
-fn queue_drains_after_repair_drops_jobs_and_state() {
+fn queue_delivers_remaining_jobs_after_repair_drops_corrupt_job_and_share_state_batches() {
     let store = TestDir::new();
     let open = || SimulatedDisk::new().open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
     let broker = open();
@@ -230,7 +230,7 @@ fn queue_drains_after_repair_drops_jobs_and_state() {
 }
 
 #[test]
-fn reader_sees_the_end_and_new_records_after_a_damaged_batch() {
+fn read_only_broker_sees_high_watermark_and_records_beyond_a_corrupt_batch() {
     let values: Vec<_> = (0..200).map(value).collect();
     for byte in [7, 10, 16, 26, 80] {
         let store = store_of(&values);
@@ -247,7 +247,7 @@ fn reader_sees_the_end_and_new_records_after_a_damaged_batch() {
 }
 
 #[test]
-fn backup_of_a_damaged_log_fails_and_leaves_nothing() {
+fn backup_of_corrupt_log_fails_and_leaves_no_partial_copy() {
     for offset in [Some(10), Some(57), None] {
         let store = store();
         match offset.map(|offset| batches(&store).swap_remove(offset)) {
@@ -265,7 +265,7 @@ fn backup_of_a_damaged_log_fails_and_leaves_nothing() {
 
 #[test]
 #[cfg(unix)]
-fn kafka_dump_tool_reads_across_the_gap() {
+fn kafka_dump_tool_reads_log_from_which_repair_dropped_batches() {
     let store = store();
     let batches = batches(&store);
     [0, 10, 59].into_iter().for_each(|offset| flip(&batches[offset].0, batches[offset].1.start + 80));
