@@ -295,7 +295,7 @@ mod tests {
 
     /// A `main` that returns an error prints the `Debug` form.
     #[test]
-    fn debug_prints_readable_message_once() {
+    fn debug_output_is_readable_and_does_not_repeat_the_message() {
         let missing = Error::new(ErrorKind::UnknownTopicOrPartition { topic: "t".to_owned(), partition: None });
         let error = Error::new(ErrorKind::Timeout { what: "the topic was not created".to_owned() }).caused_by(missing);
         assert_eq!(format!("{:?}", Err::<(), _>(error)), "Err(timed out: the topic was not created: unknown topic t)");

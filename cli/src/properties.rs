@@ -26,7 +26,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>> {
 pub(crate) fn split(property: &str) -> Result<(&str, &str)> {
     property
         .split_once('=')
-        .ok_or_else(|| CommandError::Usage("-X takes KEY=VALUE, but an argument has no =".to_owned()))
+        .ok_or_else(|| CommandError::Usage("invalid -X argument: expected KEY=VALUE, but found no `=`".to_owned()))
 }
 
 /// Decodes a file as UTF-16 if it starts with a UTF-16 BOM or with a zero byte next to a nonzero one, otherwise as
@@ -69,7 +69,7 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, (usize, String)> {
         let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_matches(is_blank);
         let (key, value) = (key.to_ascii_lowercase(), value.to_owned());
         if key.is_empty() {
-            return Err((index + 1, "missing key before the value".to_owned()));
+            return Err((index + 1, "the line has a value but no key".to_owned()));
         }
         match found.iter().find(|(known, _)| *known == key) {
             None => found.push((key, value)),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn encodings_and_line_endings_parse_identically() {
+    fn properties_parse_identically_in_any_encoding_and_line_ending() {
         let wide = |to: fn(u16) -> [u8; 2]| CLEAN.encode_utf16().flat_map(to).collect::<Vec<_>>();
         let mut files = vec![CLEAN.as_bytes().to_vec(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)];
         files.push([b"\xff\xfe".to_vec(), wide(u16::to_le_bytes)].concat());

@@ -168,7 +168,7 @@ impl<'a> LineSender<'a> {
         let sent = sent.and_then(|()| if self.stop.is_requested() { failed("interrupted") } else { Ok(()) });
         let outcome = sent.and(waited).and_then(|()| Ok(self.producer.close()?));
         let sent = pluralize(self.durable, "record");
-        let rest = if is_certain { "" } else { ", and possibly some later ones" };
+        let rest = if is_certain { "" } else { ", and some later records may also have been sent" };
         outcome.map(|()| self.durable).map_err(|error| {
             error.with_suffix(&format!(
                 "; {sent} before that {} sent{rest}",

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn csv_cells_never_start_a_formula() {
+    fn csv_cells_are_escaped_against_spreadsheet_formula_injection() {
         for text in ["=1+1", "+cmd", "@x", "-a", "\t=1"] {
             assert!(csv_cell(text).starts_with("\"'"), "{text}");
         }

@@ -141,7 +141,10 @@ impl TopView {
         }
         lines.push(Line::from(rate));
         if !metrics.is_published {
-            lines.push(Line::from("for sync latency and cleaner state, set metrics.file=true in the application"));
+            lines.push(Line::from(
+                "to see sync latency and compaction state, set metrics.file=true in the application's broker \
+             configuration",
+            ));
             return lines;
         }
         let sync = |quantile: &str| {

@@ -86,7 +86,8 @@ pub(crate) fn pluralize(count: u64, of: &str) -> String {
 /// Formats a count compactly, such as `950`, `12.3k` or `4.5M`.
 pub(crate) fn count_text(count: f64) -> String {
     match count + 0.0 {
-        // An empty sum of floats is -0.
+        // Adding 0.0 above turns -0.0, which is the sum of an empty list of floats, into 0.0, so that "-0" is never
+        // printed.
         _ if count < 10_000.0 => format!("{count:.0}"),
         _ if count < 1e6 => format!("{:.1}k", count / 1e3),
         _ if count < 1e9 => format!("{:.1}M", count / 1e6),

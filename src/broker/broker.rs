@@ -180,7 +180,8 @@ impl Broker {
         let (shares, clamped_shares) =
             ShareGroups::open(&topics, &coordinator, &clock, &linger_timer, &config, may_have_lost)?;
         for (name, error) in shares.corruption() {
-            // Corruption that the log's own recovery found is already in the report.
+            // Do not report the partition twice: if log recovery already found the corruption, it is already in the
+            // recovery report.
             let is_reported = topics.partition(&name).is_ok_and(|found| found.check_active().is_err());
             if !is_reported {
                 recovery.failed.push(error);
@@ -204,7 +205,8 @@ impl Broker {
         };
         topics.finish_deletions(forget, &mut recovery); // the share state of deleted topics was dropped above
         if recovery.is_whole() {
-            // The marker lets the next open skip full recovery, so write it only if no partition was left unrecovered.
+            // The marker file `thalweg.running` lets the next open skip full recovery, so create it only if every
+            // partition was recovered.
             open_files.running.create(&directory.disk, path);
         }
         threads.start_tail_sync(&topics).map_err(|error| Error::io("start the background threads of", path, error))?;
@@ -404,7 +406,8 @@ impl Broker {
         self.engine.closed.store(true, Ordering::Release);
         let consumers = Arc::strong_count(&self.engine.auto_commit_consumers) - 1;
         if consumers > 0 {
-            // The broker cannot commit for them, because only the application knows which records it has processed.
+            // Only warn: the broker cannot commit offsets for the open consumers, because only the application knows
+            // which records it has processed.
             tracing::warn!(
                 "the broker is closing with {consumers} auto-commit consumers still open: records they read \
                  since their last commit will be delivered again; close consumers before the broker"

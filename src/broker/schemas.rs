@@ -164,8 +164,8 @@ impl Schemas for Engine {
             }
             cache.end
         };
-        // Sync even if another thread appended the schema. The lock is released first, because waking may run the
-        // waiters' tasks.
+        // Sync even if another thread appended the schema, which may not be durable yet. The cache lock is released
+        // first, because waking the partition's waiters may run their tasks on this thread.
         partition.wake_waiters();
         Ok(partition.sync_to(end)?)
     }

@@ -43,8 +43,9 @@ impl ExhaustedResource {
         }
     }
 
-    /// Classifies `ENOSPC` from the file system's statistics. File systems without inodes report 0 for both inode
-    /// counts. Some allocate inodes from free space, so having no free inodes counts only if there is free space.
+    /// Decides from the file system's statistics whether `ENOSPC` means no space or no inodes. File systems without
+    /// inodes report 0 for both inode counts. Some file systems allocate inodes from free space, so inodes are blamed
+    /// only if space is still free.
     fn from_fs_stats(inodes: u64, free_inodes: u64, free_bytes: u64) -> Self {
         let is_out_of_inodes = inodes > 0 && free_inodes == 0 && AMPLE_FREE_BYTES < free_bytes;
         if is_out_of_inodes { ExhaustedResource::Inodes } else { ExhaustedResource::Space }
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exhausted_resource_is_identified() {
+    fn full_file_system_is_diagnosed_as_out_of_space_inodes_or_quota() {
         let (dir, space) = (tempfile::tempdir().unwrap(), 1 << 30);
         assert_eq!(ExhaustedResource::from_fs_stats(512, 0, space), ExhaustedResource::Inodes);
         assert_eq!(

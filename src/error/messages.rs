@@ -82,7 +82,7 @@ impl fmt::Display for ErrorKind {
                 )?;
                 match diverges_at {
                     Some(offset) => write!(f, "; the log diverges at offset {offset}"),
-                    None => f.write_str("; the log does not know that epoch"),
+                    None => f.write_str("; that leader epoch is not in the log's epoch history"),
                 }
             }
             ErrorKind::Wakeup => f.write_str("woken by another thread"),
@@ -145,7 +145,7 @@ impl fmt::Display for ErrorKind {
                 partitions.iter().try_for_each(|partition| write!(f, " {partition}"))
             }
             ErrorKind::InvalidGroupId => f.write_str("this call requires a non-empty group.id"),
-            ErrorKind::UnknownMemberId { group } => write!(f, "not a member of group {group}"),
+            ErrorKind::UnknownMemberId { group } => write!(f, "this consumer is not a member of group {group}"),
             ErrorKind::GroupIdNotFound { group } => write!(f, "group {group} does not exist"),
             ErrorKind::GroupSubscribedToTopic { group, topic } => {
                 write!(f, "a member of group {group} is subscribed to topic {topic}")
@@ -176,8 +176,9 @@ impl fmt::Display for ErrorKind {
             ErrorKind::InconsistentGroupProtocol { group } => {
                 write!(
                     f,
-                    "group {group} has a different type, or its members use a different group.protocol or have \
-                     no assignor in common with this one; consumer groups and queues need different names"
+                    "cannot join group {group}: the group has a different type, its members use a different \
+                     group.protocol, or they have no assignor in common with this consumer; note that a \
+                     consumer group and a queue cannot share a name"
                 )
             }
             ErrorKind::InvalidSessionTimeout { group } => write!(

@@ -104,7 +104,8 @@ pub(super) fn consumer_config(properties: &[(String, String)]) -> ClientConfig {
     for (key, value) in properties {
         client.set(key, value);
     }
-    // Applied last, because `properties` may be meant for the application's own clients.
+    // Apply the required settings last, so that they override `properties`, which may have been written for the
+    // application's own clients.
     for (key, value) in REQUIRED_SETTINGS {
         client.set(key, value);
     }
@@ -131,7 +132,8 @@ impl ClusterAdmin {
         Ok(ClusterAdmin { consumer, admin: client.create().map_err(config_failure)? })
     }
 
-    /// Classifies `error`, adding the latest connection error to its message. `operation` completes "could not ...".
+    /// Classifies `error` as transient or permanent, and adds the latest connection error to its message. The message
+    /// starts with "could not {operation}".
     pub(super) fn classify_error(&self, operation: &str, error: &KafkaError) -> ClusterFailure {
         // Connection errors are delivered by polling. Drain the queue to get the most recent one.
         let lines = || self.consumer.context().log_lines.load(Ordering::Relaxed);
@@ -282,8 +284,8 @@ impl ClusterAdmin {
 
     /// Creates a topic. Returns `false` if it already exists.
     pub(super) fn create(&self, name: &str, partition_count: i32, config: &TopicConfig) -> ClusterResult<bool> {
-        // Pass only settings that every cluster knows. Retention is among them because records keep their timestamps:
-        // with a shorter default retention, the cluster would delete them on arrival.
+        // Pass only settings that every Kafka cluster supports. The retention settings must be included: replicated
+        // records keep their timestamps, so a shorter default retention on the cluster would delete them on arrival.
         let kept = ["cleanup.policy", "max.message.bytes", "message.timestamp.type", "retention.bytes", "retention.ms"];
         let is_kept = |key: &str| kept.contains(&key);
         let settings = config.to_properties();

@@ -17,7 +17,8 @@ impl ClusterFailure {
     }
 }
 
-/// Converts the error of a consumer group request. `operation` completes "could not ...".
+/// Converts librdkafka's error for a consumer group request. `operation` is a verb phrase for the message "could not
+/// {operation}".
 pub(super) fn group_error(operation: &str, group: &str, error: &KafkaError) -> Error {
     use RDKafkaErrorCode::{
         AssignmentLost, Fenced, FencedInstanceId, FencedMemberEpoch, GroupMaxSizeReached, IllegalGeneration,
@@ -116,7 +117,8 @@ pub(super) fn transaction_error(id: &str, step: TxnOperation<'_>, error: &KafkaE
     Error::new(kind).caused_by(error.clone())
 }
 
-/// Converts the error of any other request. `operation` completes "could not ...".
+/// Converts librdkafka's error for a request that has no more specific conversion. `operation` is a verb phrase for the
+/// message "could not {operation}".
 pub(super) fn general_error(operation: &str, error: &KafkaError) -> Error {
     super::failure::classify(operation, error, None).into_error()
 }

@@ -42,7 +42,8 @@ pub(super) fn cluster_error(reason: impl Into<String>, is_retriable: bool) -> Er
 /// The error text for a transaction that was abandoned before the cluster reported any error.
 pub(super) const NO_RESPONSE: &str = "no response from the cluster";
 
-pub(super) const FENCED_MESSAGE: &str = "fenced by another mirror with the same id, which has taken over";
+pub(super) const FENCED_MESSAGE: &str =
+    "this mirror is fenced by another mirror with the same id, which has taken over";
 
 pub(super) fn is_no_response(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Cluster { reason, .. } if reason == NO_RESPONSE)
@@ -59,8 +60,8 @@ fn is_login_rejected(detail: &str) -> bool {
         || detail.contains("Unsupported SASL mechanism")
 }
 
-/// Classifies a failed call as transient or permanent, taking the latest connection error into account. `operation`
-/// completes "could not ..." in the message.
+/// Classifies a failed call as transient or permanent. `detail` is the latest connection error, if any. `operation` is
+/// a verb phrase for the message "could not {operation}".
 pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<String>) -> ClusterFailure {
     use RDKafkaErrorCode::{
         ClusterAuthorizationFailed, GroupAuthorizationFailed, InvalidConfig, InvalidPartitions,
@@ -94,7 +95,10 @@ pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<Strin
         (Some(RDKafkaErrorCode::Fenced), _) => FENCED_MESSAGE.to_owned(),
         // librdkafka reports nothing more specific when the cluster closes the connection.
         (_, Some(detail)) if detail.ends_with("brokers are down") => {
-            format!("could not {operation}: {detail}, or they require TLS or a SASL login: check security.protocol")
+            format!(
+                "could not {operation}: {detail}; if the brokers are running, they may require TLS or a SASL login: \
+             check security.protocol"
+            )
         }
         (_, Some(detail)) => format!("could not {operation}: {detail}"),
         (_, None) => format!("could not {operation}: {error}"),
@@ -105,7 +109,7 @@ pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<Strin
 
 /// Converts the error from creating a librdkafka client, which means that the configuration is invalid.
 pub(super) fn config_failure(error: KafkaError) -> ClusterFailure {
-    const NEEDS_SSL: &str = "the feature kafka-ssl, or the feature ssl of the thalweg command";
+    const NEEDS_SSL: &str = "the cargo feature `kafka-ssl` (or `ssl` for the thalweg command)";
     let text = match &error {
         KafkaError::ClientConfig(_, detail, key, _) if detail.contains("OpenSSL not available") => {
             format!("{key} requires OpenSSL, which needs {NEEDS_SSL}")
@@ -113,8 +117,8 @@ pub(super) fn config_failure(error: KafkaError) -> ClusterFailure {
         KafkaError::ClientConfig(_, detail, key, _) => redacted_config_error(key, detail),
         KafkaError::ClientCreation(detail) if detail.starts_with("No provider for SASL mechanism") => {
             format!(
-                "this build does not support the sasl.mechanism (default GSSAPI): use PLAIN, or SCRAM, which \
-                 needs {NEEDS_SSL}"
+                "this build does not support the configured sasl.mechanism (default GSSAPI): use PLAIN or \
+                 SCRAM; SCRAM needs {NEEDS_SSL}"
             )
         }
         error => error.to_string(),

@@ -1,4 +1,5 @@
-//! A direct call of `rd_kafka_flush`, because the rdkafka crate's `flush` suspends `linger.ms` only briefly.
+//! A direct call of librdkafka's `rd_kafka_flush`, which ignores `linger.ms` while it runs. The rdkafka crate's `flush`
+//! does so only for brief moments.
 
 use std::ffi::c_int;
 use std::time::Duration;

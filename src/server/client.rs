@@ -13,8 +13,8 @@ use crate::share::wire::{RemoteMembers, ShareSession};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::topic::is_internal;
 
-/// Maximum length in bytes of a group id, member id or transactional id. It must fit in a record's string field with a
-/// short suffix.
+/// Maximum length in bytes of a group id, member id or transactional id. Internal records store these ids in strings of
+/// at most 32,767 bytes, and the difference leaves space for a short suffix that the broker may append.
 pub(super) const MAX_ID_BYTES: usize = 32_700;
 
 /// The state shared by all connections of a server.

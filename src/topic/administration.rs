@@ -190,8 +190,8 @@ impl Topics {
         }
         let names = logs.join(", ");
         let reason = format!(
-            "topic {} has {} partitions, but there are log directories with its name that are not its \
-             partitions: {names}; move them out of the data directory first",
+            "cannot delete topic {}: it has {} partitions, but further log directories have its name: {names}; \
+             move them out of the data directory first",
             topic.name,
             topic.partition_count()
         );
@@ -206,7 +206,8 @@ impl Topics {
             if self.layout.write_topic_file(&topic.name, &live).is_err() {
                 // The next open may find the topic either live or deleted, so no further append may be acknowledged.
                 let reason =
-                    "a disk error left it unknown whether the topic is deleted: delete it again, or reopen the broker";
+                    "the deletion of the topic failed with a disk error, and may or may not have taken effect: \
+                     delete it again, or reopen the broker";
                 for partition in &topic.partitions {
                     partition.fail(reason);
                 }
@@ -226,7 +227,8 @@ impl Topics {
         self.materialization.lock().reserve_name(name); // also covers a deletion that the open resumes
         let strays = admin.strays.entry(name.to_owned()).or_default();
         let finished = self.layout.rename_deleted_partitions(name, &deletion.file, strays).and_then(|cleared| {
-            // Do this before removing the topic file, which is the only record that this state still has to be deleted.
+            // Delete the topic's committed offsets and other state before removing the topic file. After a crash, only
+            // that file shows that this state still has to be deleted.
             delete_state(name)?;
             self.layout.remove_topic_file(name)?;
             Ok(cleared)

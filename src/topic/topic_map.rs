@@ -84,7 +84,7 @@ mod tests {
     use crate::config::TopicConfig;
 
     #[test]
-    fn dot_and_underscore_names_collide_until_both_are_removed() {
+    fn topic_names_differing_only_in_dot_or_underscore_collide_while_one_exists() {
         let mut map = TopicMap::default();
         let topic = |name: &str| Arc::new(Topic::new(name.into(), Uuid::new_v4(), TopicConfig::new(), Vec::new()));
         for name in ["a.b", "a-b", "ab", "a.b"] {

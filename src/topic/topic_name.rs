@@ -72,7 +72,7 @@ pub(crate) fn check_topic_name(name: &str) -> Result<()> {
     } else if name == "." || name == ".." {
         "\".\" and \"..\" are not allowed, because they refer to directories"
     } else if name.len() > NAME_LEN_MAX {
-        "it has more than 249 characters"
+        "the name has more than 249 characters"
     } else if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
         "only the letters a to z and A to Z, digits, \".\", \"_\" and \"-\" are allowed"
     } else {
@@ -90,14 +90,14 @@ pub(super) fn check_portable_name<'a>(name: &str, mut existing: impl Iterator<It
     let has_number = |name: &str| name.len() == 4 && name.ends_with(|last: char| ('1'..='9').contains(&last));
     let is_port = (device.starts_with("com") || device.starts_with("lpt")) && has_number(&device);
     let reason = if is_port || ["con", "prn", "aux", "nul"].contains(&&*device) {
-        "it is the name of a device on Windows"
+        "the name is reserved for a device on Windows"
     } else if name.ends_with('.') {
         "Windows does not allow names that end with a dot"
     } else if !is_internal(name) && is_internal(&name.to_ascii_lowercase()) {
         // Internal topics are created on demand, and would then use this topic's files.
-        "it differs only in case from the name of an internal topic, and Windows and macOS ignore case"
+        "the name differs only in case from the name of an internal topic, and Windows and macOS ignore case"
     } else if existing.any(|other| other.eq_ignore_ascii_case(name)) {
-        "it differs only in case from the name of an existing topic, and Windows and macOS ignore case"
+        "the name differs only in case from the name of an existing topic, and Windows and macOS ignore case"
     } else {
         return Ok(());
     };

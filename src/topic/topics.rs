@@ -38,8 +38,8 @@ pub(crate) struct Topics {
     /// Held while a topic or a partition is created on demand, and while a topic is altered. It is separate from
     /// `admin`, which can be held for a long time. If both are needed, `admin` is locked first.
     pub(super) materialization: Mutex<MaterializationState>,
-    /// The number of changes to `by_name`, incremented after each. A stale value is equivalent to reading just before
-    /// the change.
+    /// A counter of changes to the set of topics (`by_name`), incremented after each change. Reading a stale value is
+    /// equivalent to reading just before the change.
     version: AtomicU64,
     /// Waiters for the next change of the topic map.
     waiters: Waiters,
@@ -60,7 +60,7 @@ pub(super) struct TopicAdminState {
 /// The state of on-demand partition creation.
 #[derive(Debug, Default)]
 pub(super) struct MaterializationState {
-    /// Set at shutdown, after which no partition can be materialized.
+    /// Set at shutdown, after which no more partition directories can be created on demand.
     closed: bool,
     /// The topics that are being created explicitly, or whose deletion has not finished. Their files belong to that operation.
     reserved_names: HashSet<String>,
@@ -217,8 +217,8 @@ impl Topics {
         (removed, outcome)
     }
 
-    /// Checks for a jump of the wall clock, and returns the time at which ages are measured. Also passes that time to
-    /// the logs.
+    /// Checks for a jump of the wall clock, and returns the time that retention and expiry must use as "now", which
+    /// excludes recent forward jumps. Also passes that time to the logs.
     pub(crate) fn expiry_time(&self) -> Timestamp {
         let expiry_time = self.clock_jump_detector.check(&*self.layout.clock).expiry_time;
         self.layout.usage.set_expiry_time(expiry_time);
@@ -242,8 +242,8 @@ impl Topics {
         self.layout.fetch_limits.deadlines.as_ref()
     }
 
-    /// Removes the running marker and prevents any further file from being opened, because the directory is about to be
-    /// unlocked.
+    /// Removes the marker file `thalweg.running` and prevents any further file from being opened, because the data
+    /// directory is about to be unlocked.
     pub(crate) fn close_files(&self) {
         self.layout.open_files.running.remove();
         self.layout.open_files.close();

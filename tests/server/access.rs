@@ -197,7 +197,7 @@ fn bind_rejects_malformed_acls_and_credentials_readable_by_others() {
     };
     let unused =
         Server::bind(server.broker(), files.with_passwords().listeners("PLAINTEXT://127.0.0.1:0")).unwrap_err();
-    assert!(unused.to_string().contains("have no effect"), "{unused}");
+    assert!(unused.to_string().contains("at least one SASL listener"), "{unused}");
     for line in [
         "deny bob read topic",
         "deny bob raed topic t",

@@ -1,4 +1,4 @@
-//! `thalweg bench`.
+//! The `thalweg bench` subcommand.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};

@@ -1,4 +1,4 @@
-//! `thalweg consume`.
+//! The `thalweg consume` subcommand, which prints the records of topics.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::sync::Arc;
@@ -103,7 +103,8 @@ impl StartPosition {
             text => match units::parse_timestamp(text) {
                 Ok(millis) => Ok(StartPosition::Time(millis)),
                 Err(_) => {
-                    Err("expected an offset, beginning, end or a time, such as 1200, yesterday or \"15m ago\""
+                    Err("invalid start position: expected an offset, `beginning`, `end` or a time, such as 1200, \
+                     yesterday or \"15m ago\""
                         .to_owned())
                 }
             },
@@ -228,7 +229,8 @@ impl Consume {
                 if self.partition.is_none_or(|selected| selected == number) {
                     let partition = broker.partition(&TopicPartition::new(name.as_str(), number))?;
                     let offset = self.start().offset(&partition)?;
-                    // If corruption hides the end of the log, this start offset could be wrong or unreachable.
+                    // Fail if corruption hides the true end of the log, because the start offset could then be wrong or
+                    // never reached.
                     if partition.log_start()? < offset && (self.follow || partition.high_watermark()? < offset) {
                         partition.check_end()?;
                     }
@@ -239,7 +241,8 @@ impl Consume {
                 return Err(CommandError::Failed(format!("{name} has partitions 0 to {}", count - 1)));
             }
         }
-        // An offset that is valid in one partition may be past the end of others. Clamp it there.
+        // A start offset that is valid in one partition may be past the end of other partitions. In those partitions,
+        // start at the end instead.
         let ends =
             positions.iter().map(|(partition, _)| partition.high_watermark()).collect::<thalweg::Result<Vec<_>>>()?;
         if positions.iter().zip(&ends).any(|((_, offset), end)| offset <= end) {

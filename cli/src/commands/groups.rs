@@ -1,4 +1,4 @@
-//! `thalweg groups`.
+//! The `thalweg groups` subcommand, which lists and administers consumer groups.
 
 use std::io::{self, Write};
 
@@ -90,7 +90,9 @@ fn parse_offset_reset(text: &str) -> Result<OffsetReset, String> {
             Ok(if text.starts_with(['+', '-']) { OffsetReset::ShiftBy(number) } else { OffsetReset::To(number) })
         }
         _ => units::parse_timestamp(text).map(OffsetReset::ToTime).map_err(|_| {
-            "expected an offset, beginning, end or a time, such as 1200, -10, yesterday or \"15m ago\"".to_owned()
+            "invalid reset target: expected an offset, `beginning`, `end` or a time, such as 1200, -10, \
+             yesterday or \"15m ago\""
+                .to_owned()
         }),
     }
 }
@@ -221,7 +223,8 @@ fn describe(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<(
     if !common.json {
         table.print(out)?;
     }
-    // An end offset is missing if the topic was deleted, or if corruption hides it. Report the latter.
+    // A partition has no end offset if its topic was deleted, or if corruption hides the end of its log. Only
+    // corruption is reported as an error.
     let without_end = group.offsets.iter().filter(|offset| offset.end.is_none());
     for partition in without_end.filter_map(|offset| broker.partition(&offset.partition).ok()) {
         partition.check_end()?;

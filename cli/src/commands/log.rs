@@ -1,4 +1,4 @@
-//! `thalweg log`.
+//! The `thalweg log` subcommand, which verifies, repairs, compacts and backs up logs.
 
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
@@ -120,7 +120,8 @@ impl Log {
                 if !execute {
                     writeln!(out, "nothing was changed: --execute does it")?;
                 }
-                // A preview still exits with the damage code if it would drop data.
+                // Exit with the code for corruption if problems remain unrepaired, or if a dry run shows that the
+                // repair would drop records.
                 if !report.left.is_empty() || (drops && !execute && !report.lost.is_empty()) {
                     out.flush()?;
                     return Err(CommandError::Damage(None));
@@ -140,7 +141,12 @@ impl Log {
                 let has_lost = recovery.partitions.iter().any(|partition| {
                     partition.moved_start.is_some() || partition.cut.as_ref().is_some_and(|cut| !cut.kept_in.is_empty())
                 });
-                let loss = has_lost.then(|| format!("the backup lacks corrupt data that recovery removed: {recovery}"));
+                let loss = has_lost.then(|| {
+                    format!(
+                        "the backup is incomplete, because recovery removed corrupt data when it opened the directory: \
+                 {recovery}"
+                    )
+                });
                 broker.close()?;
                 let copied = copied?;
                 let bytes = bytes_text(copied.copied_bytes + copied.linked_bytes);

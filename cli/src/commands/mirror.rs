@@ -1,4 +1,4 @@
-//! `thalweg mirror`.
+//! The `thalweg mirror` subcommand, which replicates topics to or from a Kafka cluster.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -128,7 +128,8 @@ impl Mirror {
                 }
                 let stats = mirror.stats();
                 let failure = stats.failure.as_ref().map(ToString::to_string);
-                // By now the mirror has changed the retention settings, and they will not be restored.
+                // Tell the user about changed retention settings only once the change is final, that is, once this
+                // command will no longer restore the old settings.
                 if (0 < stats.topics || failure.is_some() && !self.once) && notices.has_unreported(&stats) {
                     progress.suspend(|| notices.report(&stats));
                 }
@@ -154,24 +155,34 @@ impl Mirror {
             let done = if self.from.is_some() { "copied" } else { "handed over" };
             eprintln!("{done} {}", pluralize(stats.records_mirrored(), "record"));
             if self.from.is_none() && !self.keep && !self.groups && 0 < stats.records_mirrored() {
-                eprintln!("they are deleted locally once all groups have read them; use --keep to retain them");
+                eprintln!(
+                    "replicated records are deleted locally once all consumer groups have read them; use --keep to \
+                 retain them"
+                );
             }
             if self.groups {
-                eprintln!("moved the offsets of {}", pluralize(stats.groups, "group"));
+                eprintln!("translated the committed offsets of {}", pluralize(stats.groups, "group"));
             }
         }
         for group in &stats.groups_ahead {
             let side = if self.from.is_some() { "here" } else { "on the cluster" };
-            eprintln!("left group {} unchanged: it is already further ahead {side}", group.escape_debug());
+            eprintln!(
+                "left group {} unchanged: its committed offsets are already further ahead {side}",
+                group.escape_debug()
+            );
         }
         if 0 < stats.records_dead_lettered() {
             eprintln!(
-                "put aside {}: run `thalweg queue dead-letters mirror` for the reasons",
+                "moved {} to the dead-letter topic: run `thalweg queue dead-letters mirror` to see why the \
+                 cluster rejected them",
                 pluralize(stats.records_dead_lettered(), "record")
             );
         }
         if 0 < stats.lost {
-            eprintln!("lost {}, deleted before the mirror could replicate them", pluralize(stats.lost, "record"));
+            eprintln!(
+                "lost {}: the data was deleted before the mirror could replicate it",
+                pluralize(stats.lost, "record")
+            );
         }
     }
 
@@ -243,15 +254,16 @@ impl RetentionNotices<'_> {
     fn report(&mut self, stats: &MirrorStats) {
         for (topic, changes) in self.before.take().map(|before| before.changed(self.broker)).unwrap_or_default() {
             eprintln!(
-                "topic {}: changed {changes}, so that records are retained until they are replicated",
+                "changed the settings of topic {} ({changes}), so that its records are retained until they are \
+                 replicated",
                 topic.name()
             );
         }
         for group in stats.blocking_groups().iter().filter(|group| !self.blocking_groups.contains(group)) {
             let group = group.escape_debug();
             eprintln!(
-                "records are retained until group {group} has read them; if it never will, see `thalweg groups \
-                 delete`"
+                "replicated records are retained locally until group {group} has read them; if that group is no \
+                 longer used, remove it with `thalweg groups delete`"
             );
         }
         self.blocking_groups = stats.blocking_groups().to_vec();

@@ -1,4 +1,4 @@
-//! `thalweg produce`.
+//! The `thalweg produce` subcommand, which sends lines of text as records.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `thalweg queue`.
+//! The `thalweg queue` subcommand, which inspects and administers job queues.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::PathBuf;

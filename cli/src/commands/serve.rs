@@ -1,4 +1,4 @@
-//! `thalweg serve`.
+//! The `thalweg serve` subcommand, which serves a data directory to Kafka clients.
 
 use std::io::{self, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -142,10 +142,10 @@ impl Serve {
 fn with_hint(error: thalweg::Error) -> CommandError {
     let text = error.to_string();
     match error.kind() {
-        _ if text.contains("TopicConfig") => {
-            CommandError::from(error).with_suffix("; topic defaults take the prefix topic., as in topic.retention.ms")
-        }
-        // No broker key is similar, so let the server's parser suggest one of its keys.
+        _ if text.contains("TopicConfig") => CommandError::from(error)
+            .with_suffix("; to set a default for topics, add the prefix `topic.` to the key, as in topic.retention.ms"),
+        // The unknown key resembles no broker setting, so parse it as a server setting, whose error may suggest a
+        // similar server key.
         ErrorKind::InvalidConfig { key, .. } if text.contains("BrokerConfig::to_properties") => {
             ServerConfig::from_properties([(key.as_str(), "")]).err().unwrap_or(error).into()
         }

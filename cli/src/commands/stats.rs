@@ -1,4 +1,4 @@
-//! `thalweg stats`.
+//! The `thalweg stats` subcommand, which prints the metrics of a data directory.
 
 use std::io::{self, Write};
 

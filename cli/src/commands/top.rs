@@ -1,4 +1,4 @@
-//! `thalweg top`.
+//! The `thalweg top` subcommand, which shows live metrics in the terminal.
 
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
@@ -70,7 +70,8 @@ impl Top {
                     Err(CommandError::Failed(text)) => view.fail(text),
                     Err(error) => return Err(error),
                 }
-                // If the metrics come from scanning the logs, spend at most a tenth of the time on that.
+                // Computing the metrics from the logs can be slow. Delay the next refresh so that refreshing takes at
+                // most a tenth of the time.
                 next = now + self.interval.max(10 * now.elapsed());
                 continue;
             }

@@ -1,4 +1,4 @@
-//! `thalweg topics`.
+//! The `thalweg topics` subcommand, which lists and administers topics.
 
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `thalweg users`.
+//! The `thalweg users` subcommand, which edits the server's credentials file.
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::PathBuf;

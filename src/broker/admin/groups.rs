@@ -68,7 +68,8 @@ impl OffsetReset {
 impl Broker {
     /// Lists all groups, sorted by id. These are the groups with members or committed offsets, and the share groups.
     pub fn groups(&self) -> Vec<GroupListing> {
-        // In a forked child process, the locks that this takes may be held forever.
+        // Return early in a forked child process: listing groups takes locks that a thread of the parent may have held
+        // at the fork, and those are never released.
         if self.engine().check_process().is_err() {
             return Vec::new();
         }

@@ -14,8 +14,8 @@ use crate::types::{Offset, TopicPartition};
 impl Engine {
     /// Implements [`Broker::share_group`].
     pub(crate) fn describe_share_group(&self, group: &str) -> Result<ShareGroupDescription> {
-        // Count overdue scheduled records before describing the topics, so that a record that enters its topic in
-        // between is not missed.
+        // Count the scheduled records that are due but undelivered before describing the topics. In the opposite order,
+        // a record delivered between the two steps would be in neither count.
         let mut overdue = HashMap::new();
         let first = self.shares.describe(group)?;
         if self.topics.get(SCHEDULE_TOPIC).is_err() {
@@ -28,7 +28,8 @@ impl Engine {
     }
 }
 
-/// Adds the overdue records of each topic to the backlog of its partition 0.
+/// Adds each topic's overdue records (scheduled records that are due but not yet delivered) to the backlog reported for
+/// partition 0 of that topic.
 pub(in crate::broker) fn with_overdue(
     mut group: ShareGroupDescription,
     overdue: &HashMap<String, Overdue>,
@@ -120,7 +121,8 @@ impl Broker {
         engine.shares.existing_group(group)?;
         let plan = |name: &TopicPartition| {
             let partition = engine.topics.partition(name)?;
-            // Only a shift reads the current offset, so that any other reset also works if the stored state is corrupt.
+            // Only `ShiftBy` needs the group's current offset. Other resets do not read that offset, so they work even
+            // if the group's stored state is corrupt.
             let is_shift = matches!(to, OffsetReset::ShiftBy(_));
             let current = if is_shift { engine.shares.start_offset(group, &partition)? } else { None };
             let offset = to.resolve(&partition, current, engine.clock.now())?;

@@ -13,8 +13,8 @@ impl Engine {
         self.create_topic_replacing_queue(name, partitions, config, self.shares.was_queue(name))
     }
 
-    /// Creates a topic. `was_queue` means that a deleted queue had this name, whose dead letters are then discarded
-    /// first.
+    /// Creates a topic. If `was_queue` is set, a deleted job queue had the same name, and the dead letters of that old
+    /// queue are discarded first.
     pub(crate) fn create_topic_replacing_queue(
         &self,
         name: &str,

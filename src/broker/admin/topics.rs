@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn topic_change_cost_does_not_depend_on_other_topics() {
+    fn topic_changes_list_no_more_directory_entries_when_other_topics_exist() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let listed_by = |change: &dyn Fn()| {
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_ack_waits_for_sync_after_durability_is_raised() {
+    fn pending_ack_waits_for_sync_after_topic_durability_changes_to_fsync() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         let with = |durability| TopicConfig::new().durability(durability);

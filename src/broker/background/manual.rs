@@ -4,8 +4,9 @@ use crate::broker::Broker;
 use crate::error::Result;
 
 impl Broker {
-    /// Does the work of `thalweg-flush`, without waiting for flush intervals, and of `thalweg-settle`. An error is
-    /// reported by the partition's next append or acknowledgement.
+    /// Does the work of the threads `thalweg-flush` and `thalweg-settle` on the calling thread: syncs all unsynced
+    /// data, without waiting for flush intervals. An error is reported by the partition's next append or
+    /// acknowledgement.
     pub(crate) fn flush_manually(&self) {
         let topics = &self.engine().topics;
         for partition in &topics.partitions_with_unverified_tail() {

@@ -102,7 +102,8 @@ impl Threads {
         self.spawn("thalweg-clean", move || tasks.run())
     }
 
-    /// Starts `thalweg-settle` if any partition has data that a killed process left unsynced.
+    /// Starts the thread `thalweg-settle`, which syncs data that a killed process left unsynced, if any partition has
+    /// such data.
     pub(in crate::broker) fn start_tail_sync(&mut self, topics: &Arc<Topics>) -> io::Result<()> {
         let partitions = topics.partitions_with_unverified_tail();
         if partitions.is_empty() {
@@ -216,11 +217,11 @@ impl PeriodicTasks {
     fn run_due(&self, due: DueTasks) {
         if due.directory {
             self.topics.check_directory_not_replaced();
-            // Busy queues write far more state records than stay live, and the next open would have to replay all of
-            // them.
+            // Prune obsolete records from the share-group state topic. A busy queue writes many of them, and the next
+            // open would have to replay them all.
             self.panics().catch("share state pruning", || self.shares.prune());
-            // Reclaim space for writers that retry without reclaiming it themselves: producer batches, the server and
-            // the record scheduler.
+            // If an append was rejected for lack of space, free the space of completed queue jobs. Producer batches,
+            // the server and the record scheduler only retry, and do not free space themselves.
             if self.topics.usage().take_rejected() || self.topics.reserve().is_disk_full() {
                 self.panics().catch("space reclamation", || _ = self.shares.free_finished(ReclaimUrgency::Full));
             }
@@ -239,8 +240,8 @@ impl PeriodicTasks {
             let producer_expiration = self.schedule.borrow().producer_expiration;
             self.panics().catch("producer expiration", || self.topics.expire_producers(producer_expiration));
         }
-        // Also run immediately after a clock jump, which rewrites older commits with the new time. Otherwise the
-        // process could exit first, and those commits would later expire early.
+        // Also run offset expiration right after a wall-clock jump, because it rewrites older offset commits with the
+        // new time. If the process exited before that rewrite, those commits would later expire too early.
         if due.offsets || (due.directory && self.has_clock_jumped()) {
             let retention = self.schedule.borrow().offsets_retention;
             self.panics().catch("offset expiration", || self.coordinator.expire_offsets(retention));
@@ -321,8 +322,9 @@ impl TaskSchedule {
         }
     }
 
-    /// Returns the tasks that are due at `now`, and reschedules each for one interval after `now`, however late it is.
-    /// Compaction is also due if a log `has_sealed` a segment, unless background compaction is disabled.
+    /// Returns the tasks that are due at `now`, and reschedules each for one interval after `now`. `has_sealed` means
+    /// that a compacted log has sealed a segment, which also makes compaction due, unless background compaction is
+    /// disabled.
     fn take_due(&mut self, now: Instant, has_sealed: bool) -> DueTasks {
         DueTasks {
             directory: self.directory.take_due(now),

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_limit_holds_for_any_chunk_size() {
+    fn throttle_enforces_its_byte_rate_for_any_io_size() {
         let ms = Duration::from_millis(1);
         assert!((simulated_seconds(None, 1 << 20, ms) - 1.0).abs() < 1e-6);
         for chunk_len in [100, 10_000, 1 << 20] {

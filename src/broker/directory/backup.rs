@@ -143,7 +143,8 @@ fn build_copy(directory: &DataDirectory, topics: &Topics, staging: &Path) -> Res
     copy_file(disk, &directory.path.join(META_PROPERTIES), &meta)
         .and_then(|_| sync(disk, &meta))
         .map_err(|error| Error::io("copy", &meta, error))?;
-    // Copy the clock file, if there is one, so that the backup also distrusts a wall clock that has jumped.
+    // Copy the `wall-clock` file, if there is one. It records recent clock jumps, so a broker that opens the backup
+    // does not expire data early either.
     let clocks = staging.join(WALL_CLOCK_FILE);
     copy_file(disk, &directory.path.join(WALL_CLOCK_FILE), &clocks)
         .and_then(|exists| if exists { sync(disk, &clocks) } else { Ok(()) })
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_commit_does_not_reappear_for_a_recreated_topic() {
+    fn offset_commit_with_failed_sync_is_not_applied_to_a_recreated_topic() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let mut consumer = prepare(&broker);
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_point_target_is_rejected_before_copying() {
+    fn backup_to_a_mount_point_is_rejected_before_copying() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(&dir.path().join("data"));
         let target = dir.path().join("copy");

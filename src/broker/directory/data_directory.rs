@@ -70,7 +70,8 @@ impl DataDirectory {
     pub(in crate::broker) fn damaged_file(&self) -> Option<DamagedFile> {
         let path = self.path.join(META_PROPERTIES);
         let text = read_text(&*self.disk, &path).ok()?;
-        let what = "the file has no supported version; only a Kafka broker needs one";
+        let what =
+            "meta.properties has no supported version; thalweg can still use the directory, but a Kafka broker cannot";
         (!is_meta_properties(&text)).then(|| DamagedFile::new(path, what))
     }
 

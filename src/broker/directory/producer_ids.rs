@@ -33,7 +33,8 @@ use crate::topic::{PRODUCER_IDS, PRODUCER_IDS_TEMP, read_text};
 /// Number of ids per block, as in Kafka. Each block costs one write, and a crash skips at most one block.
 const BLOCK_SIZE: i64 = 1000;
 
-/// The exclusive upper bound for a random first id. It leaves the same number of ids above it.
+/// The exclusive upper bound for a randomly chosen first producer id. It is half the range of `i64`, so that 2^62 ids
+/// remain for later allocations.
 const RANDOM_END: u128 = 1 << 62;
 
 /// Allocates producer ids that are unique within the data directory.
@@ -41,7 +42,8 @@ const RANDOM_END: u128 = 1 << 62;
 pub(crate) struct ProducerIds {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Lets the file be written on a full disk, because freeing space may itself require a producer to write a record.
+    /// The disk space reserve, which lets the producer id file be written on a full disk. Freeing space may itself
+    /// require a producer to write a record.
     reserve: Arc<Reserve>,
     state: Mutex<ProducerIdState>,
 }
@@ -94,7 +96,8 @@ impl ProducerIds {
         is_damaged.then(|| {
             DamagedFile::new(
                 self.path.clone(),
-                "the file is corrupt: producer ids continue at a random number to avoid reuse",
+                "the producer id file is corrupt, so new producer ids start at a random number to avoid reusing \
+                 old ones",
             )
         })
     }
@@ -169,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn file_is_written_lazily_and_once_per_block() {
+    fn producer_id_file_is_written_on_first_use_and_once_per_id_block() {
         let dir = tempfile::tempdir().unwrap();
         let ids = ids(dir.path());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

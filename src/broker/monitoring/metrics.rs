@@ -59,7 +59,7 @@ pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> 
     let lost = schedule.without_topic + schedule.refused;
     collector.counter(
         "thalweg_scheduled_lost_total",
-        "Scheduled records whose topic was deleted or rejected them",
+        "Scheduled records that were lost because their topic was deleted or rejected them",
         lost,
     );
     let interval = engine.config.get_metrics_interval().as_secs_f64();
@@ -144,7 +144,7 @@ impl MetricCollector {
         self.gauge("thalweg_open_files", "Number of files open for writing", stats.open_files as f64);
         self.counter(
             "thalweg_positions_above_log_end_total",
-            "Consumer positions found past the end of their log, for example after a power cut lost records",
+            "Times that a consumer's position was past the log end, for example after a power cut lost records",
             stats.positions_above_log_end,
         );
         self.counter(
@@ -166,7 +166,11 @@ impl MetricCollector {
         );
         self.counter("kafka_log_logflushstats_logflushrateandtimems_count", "Syncs", syncs.count);
         let total = u64::try_from(syncs.total.as_millis()).unwrap_or(u64::MAX);
-        self.counter("thalweg_sync_milliseconds_total", "Total time spent in syncs", total);
+        self.counter(
+            "thalweg_sync_milliseconds_total",
+            "Total time spent syncing logs to disk, in milliseconds",
+            total,
+        );
     }
 
     fn add_cleaner(&mut self, engine: &Engine) {
@@ -175,7 +179,7 @@ impl MetricCollector {
         let waiting: u64 = stats.failed.iter().map(|failed| failed.uncleanable_bytes).sum();
         self.gauge(
             "kafka_log_logcleanermanager_uncleanable_partitions_count",
-            "Partitions whose compaction fails, so that they keep growing",
+            "Number of partitions that keep growing because their compaction fails",
             failed,
         );
         self.gauge(
@@ -183,7 +187,7 @@ impl MetricCollector {
             "Uncompacted bytes in partitions whose compaction fails",
             waiting as f64,
         );
-        self.gauge("thalweg_cleaner_running", "1 while a partition is being compacted", is_running);
+        self.gauge("thalweg_cleaner_running", "1 while a partition is being compacted, otherwise 0", is_running);
         self.counter("thalweg_cleaner_runs_total", "Number of partition compactions", stats.runs);
         self.counter("thalweg_cleaner_read_bytes_total", "Bytes read by compaction", stats.bytes_read);
         self.counter("thalweg_cleaner_removed_bytes_total", "Bytes removed by compaction", stats.bytes_removed);
@@ -256,13 +260,13 @@ impl MetricCollector {
             (
                 "thalweg_mirror_backlog",
                 MetricKind::Gauge,
-                "Offsets that a mirror has not yet replicated",
+                "Number of offsets that a mirror has not yet replicated",
                 samples_of(|counts| counts.backlog as f64),
             ),
             (
                 "thalweg_mirror_failing",
                 MetricKind::Gauge,
-                "1 while a mirror cannot replicate any records",
+                "1 while a mirror cannot replicate any records, otherwise 0",
                 samples_of(|counts| f64::from(u8::from(counts.is_failing))),
             ),
             (
@@ -280,7 +284,7 @@ impl MetricCollector {
             (
                 "thalweg_mirror_lost_total",
                 MetricKind::Counter,
-                "Offsets that were deleted before they were replicated",
+                "Number of offsets that were deleted before a mirror could replicate them",
                 samples_of(|counts| counts.lost as f64),
             ),
         ] {
@@ -340,7 +344,7 @@ mod tests {
     const HEAD: &str = "| name, kind and labels | meaning |\n|---|---|\n";
 
     #[test]
-    fn the_manual_has_every_metric() {
+    fn manual_documents_every_metric() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let metrics = collect(broker.engine(), broker.recovery());

@@ -128,7 +128,12 @@ impl fmt::Display for BrokerStats {
             write!(f, ", {lost} scheduled records lost")?;
         }
         if let Some(oldest) = self.oldest_pin {
-            write!(f, ", {} bytes deleted and still held, for up to {:.1} s", self.pinned_bytes, oldest.as_secs_f64())?;
+            write!(
+                f,
+                ", {} bytes of deleted segments still referenced by readers (the oldest for {:.1} s)",
+                self.pinned_bytes,
+                oldest.as_secs_f64()
+            )?;
         }
         Ok(())
     }
@@ -154,7 +159,10 @@ mod tests {
         assert_eq!(stats.to_string(), line);
         stats.bytes_max = Some(2000);
         (stats.pinned_bytes, stats.oldest_pin) = (7, Some(Duration::from_millis(1500)));
-        assert_eq!(stats.to_string(), format!("{line} of 2000, 7 bytes deleted and still held, for up to 1.5 s"));
+        assert_eq!(
+            stats.to_string(),
+            format!("{line} of 2000, 7 bytes of deleted segments still referenced by readers (the oldest for 1.5 s)")
+        );
     }
 
     fn open(dir: &Path) -> (Broker, Arc<Faults>) {
@@ -199,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn byte_count_matches_files_after_every_operation() {
+    fn reported_bytes_match_log_file_sizes_after_every_operation() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let counted = || assert_byte_count_matches_files(&broker, dir.path());
@@ -252,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn byte_count_is_correct_after_truncation_and_import() {
+    fn reported_bytes_match_log_file_sizes_after_truncation_and_import() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         broker.create_topic("t", 1, config().internal_segment_bytes(1 << 20)).unwrap();

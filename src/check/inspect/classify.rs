@@ -68,8 +68,9 @@ pub(in crate::check) fn is_replacement_file(name: &str) -> bool {
     })
 }
 
-/// Returns whether the next open will complete a segment replacement. A `.swap` file does not count if its base offset
-/// is at or above that of an unfinished `.cleaned` file, because both are rolled back.
+/// Returns whether the next open will complete an interrupted segment replacement, which is indicated by a `.swap`
+/// file. If there is also an unfinished `.cleaned` file, `.swap` files with the same or a higher base offset are
+/// ignored, because the open rolls them back.
 pub(in crate::check) fn has_pending_swap(entries: &[DiskEntry]) -> bool {
     let bases = |ending: &'static str| {
         let files = entries.iter().map(|entry| &*entry.name).filter(|name| is_replacement_file(name));
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn only_suffixed_log_files_count_as_replacement_files() {
+    fn only_swap_cleaned_and_deleted_segment_files_count_as_replacement_files() {
         for (name, expected) in [
             ("00000000000000000007.log.swap", true),
             ("00000000000000000007.txnindex.cleaned", true),

@@ -62,10 +62,13 @@ impl IndexCheck {
             let offset = self.base.saturating_add(entry.relative_offset);
             self.offsets.record_result(match (entry.key == file_pos, offset == last) {
                 (true, true) => Ok(()),
-                (true, false) => {
-                    Err(format!("offset {offset} at byte {file_pos}, but the batch there ends with offset {last}"))
+                (true, false) => Err(format!(
+                    "an index entry maps offset {offset} to byte {file_pos}, but the batch there ends with \
+                     offset {last}"
+                )),
+                (false, _) => {
+                    Err(format!("an index entry maps offset {offset} to byte {}, but no batch starts there", entry.key))
                 }
-                (false, _) => Err(format!("offset {offset} at byte {}, but no batch starts there", entry.key)),
             });
         }
         let is_larger = batch.max_timestamp() > self.max_timestamp;
@@ -79,7 +82,8 @@ impl IndexCheck {
                 Ok(())
             } else {
                 Err(format!(
-                    "timestamp {} at offset {offset}, but that is not the first batch with this maximum timestamp",
+                    "a time index entry maps timestamp {} to offset {offset}, but that offset is not in the \
+                     first batch with this maximum timestamp",
                     entry.key
                 ))
             });
@@ -95,8 +99,8 @@ impl IndexCheck {
             let last = self.times.entries.last().map_or(NO_TIMESTAMP, |entry| entry.key);
             if last != self.max_timestamp {
                 let what = format!(
-                    "the last entry has timestamp {last}, but the segment's largest timestamp is {}; the index will \
-                 be rebuilt",
+                    "the last time index entry has timestamp {last}, but the segment's largest timestamp is {}; \
+                     the index will be rebuilt",
                     self.max_timestamp
                 );
                 findings.push(Finding::new(Severity::Warning, &self.times.path, what));
@@ -166,7 +170,7 @@ impl IndexFileCheck {
         let count = entries.len();
         for entry in entries {
             if !is_valid(self.entries.last(), &entry) {
-                let what = "the entry is out of order or points outside the log; the index will be rebuilt";
+                let what = "an index entry is out of order or points outside the log; the index will be rebuilt";
                 let file_pos = self.entries.len() as u64 * self.entry_len;
                 self.parse_error = Some((Severity::Warning, Some(file_pos), what.to_owned()));
                 return;
@@ -198,7 +202,10 @@ impl IndexFileCheck {
 
     fn finish(&mut self, saw_all_batches: bool, is_sealed: bool, findings: &mut Vec<Finding>) {
         while let Some(entry) = self.peek().filter(|_| saw_all_batches) {
-            self.record_result(Err(format!("{}, which matches no batch in the log", entry.key)));
+            self.record_result(Err(format!(
+                "an index entry with the position or timestamp {} matches no batch in the log",
+                entry.key
+            )));
         }
         let mut push = |severity, file_pos, what: String| {
             findings.push(Finding::new(severity, &self.path, what).with_location(file_pos, None));
@@ -210,12 +217,13 @@ impl IndexFileCheck {
             push(severity, file_pos, what);
         }
         if let Some((file_pos, what)) = self.first_mismatch.take() {
-            let what = format!("{} entries do not match the log; the first one has {what}", self.mismatches);
+            let what = format!("{} entries do not match the log; first mismatch: {what}", self.mismatches);
             push(Severity::Error, Some(file_pos), what);
         }
         if self.mid_batch_entries > 0 {
             let what = format!(
-                "{} entries have an offset in the middle of their batch, as older versions of Kafka write them",
+                "{} index entries have an offset in the middle of their batch instead of its last offset; older \
+                 versions of Kafka write such entries",
                 self.mid_batch_entries
             );
             push(Severity::Note, None, what);

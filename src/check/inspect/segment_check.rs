@@ -69,7 +69,8 @@ struct BatchCheck<'a> {
     findings: Vec<Finding>,
     /// The number of batches whose codec this build does not support, and the last such error.
     unsupported_codec: (u64, String),
-    /// The number of batches with an unexpected leader epoch, and the first of the most severe findings about them.
+    /// The number of batches with an unexpected leader epoch, and the one finding to report for them: the most severe,
+    /// or the earliest among equally severe ones.
     wrong_epochs: (u64, Option<Finding>),
 }
 

@@ -28,16 +28,23 @@ pub(in crate::check) fn parse_txn_index(
         let file_pos = (index * ENTRY_LEN) as u64;
         let Some(entry) = parse_entry(chunk) else { break };
         if entry.version != 0 {
-            return (entries, Some((file_pos, format!("version {} is not known here", entry.version))));
+            return (
+                entries,
+                Some((file_pos, format!("the transaction index entry has the unsupported version {}", entry.version))),
+            );
         }
         if entry.last_offset < base || entries.last().is_some_and(|last| entry.last_offset <= last.last_offset) {
-            let reason = format!("the marker at offset {} is out of order or below the segment", entry.last_offset);
+            let reason = format!(
+                "the abort marker at offset {} is out of order or below the segment's base offset",
+                entry.last_offset
+            );
             return (entries, Some((file_pos, reason)));
         }
         entries.push(entry);
     }
-    let torn = (!remainder.is_empty())
-        .then(|| ((bytes.len() - remainder.len()) as u64, "an entry without its end".to_owned()));
+    let torn = (!remainder.is_empty()).then(|| {
+        ((bytes.len() - remainder.len()) as u64, "the last entry of the transaction index is incomplete".to_owned())
+    });
     (entries, torn)
 }
 

@@ -37,10 +37,11 @@ impl<'a> BatchRepair<'a> {
         BatchRepair { log, name, segments, checkpoint, planned: Vec::new() }
     }
 
-    /// Plans the rewrite of the segment at `index`, and returns its end. Returns `None` if a rewrite cannot repair it.
+    /// Plans the rewrite of the segment at `index`, and returns the position where the segment's batches end. Returns
+    /// `None` if a rewrite cannot repair the segment.
     ///
-    /// Records that are missing instead of corrupt are only skipped if `accepts_loss` is set, because the user may
-    /// still restore their file.
+    /// If records are missing, as opposed to corrupt, the plan skips their offsets only if `accepts_loss` is set,
+    /// because the user may still be able to restore the missing file.
     pub(super) fn plan(&mut self, index: usize, accepts_loss: bool) -> io::Result<Option<SegmentEnd>> {
         let Some((base, len)) = self.segments.get(index).copied() else { return Ok(None) };
         let (len, judge) = (FilePos::try_from(len).map_err(io::Error::other)?, DamageClassifier(self.checkpoint));
@@ -72,8 +73,9 @@ impl<'a> BatchRepair<'a> {
         let io_error = |what, path: &_, error| Error::io(what, path, error).in_partition(self.name);
         if let Some(offset) = restored.map_err(|error| io_error("read the transactions of", self.log.dir, error))? {
             let what = format!(
-                "a transaction marker at offset {offset} is lost, and it could belong to several transactions; \
-                 restore the segment from a backup, or use the option to cut at damage"
+                "a transaction marker at offset {offset} is lost, and the repair cannot tell which of several \
+                 open transactions it ended; restore the segment from a backup, or use the option to cut at \
+                 damage"
             );
             context.record_unrepaired(Some(self.name), self.log.dir, what);
             return Ok(false);
@@ -103,7 +105,8 @@ impl<'a> BatchRepair<'a> {
         Ok(true)
     }
 
-    /// Returns the lost records of a hole, excluding offsets below the log start and restored markers.
+    /// Returns the records that are lost in `hole`, an unreadable range of a segment. Offsets below the log start and
+    /// restored transaction markers do not count.
     fn lost_records(&self, hole: &SegmentHole) -> Option<LostRecords> {
         let log_start = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_start);
         let offsets = hole.offsets.start.max(log_start)..hole.offsets.end;
@@ -116,7 +119,7 @@ impl<'a> BatchRepair<'a> {
     fn describe(&self, hole: &SegmentHole, lost: Option<&LostRecords>) -> String {
         let mut what = match hole.bytes.len() {
             0 => format!("batches are missing at byte {}", hole.bytes.start),
-            len => format!("{len} unreadable bytes at byte {} move to a .corrupt file", hole.bytes.start),
+            len => format!("{len} unreadable bytes at byte {} are moved to a .corrupt file", hole.bytes.start),
         };
         // Writing to a String cannot fail.
         let _ = match lost {
@@ -128,8 +131,8 @@ impl<'a> BatchRepair<'a> {
             let _ = match marker.in_doubt_from {
                 Some(first) => write!(
                     what,
-                    "; the outcome of the transaction of producer {id} from offset {first} is unknown, so it is aborted, and \
-                     only read_uncommitted shows its records"
+                    "; the transaction that producer {id} started at offset {first} has an unknown outcome, so \
+                     it is aborted, and only read_uncommitted consumers see its records"
                 ),
                 None => {
                     write!(what, "; the transaction marker of producer {id} at offset {} is restored", marker.offset)
@@ -138,7 +141,8 @@ impl<'a> BatchRepair<'a> {
         }
         if lost.is_some() && self.name.topic() == crate::topic::SCHEDULE_TOPIC {
             what.push_str(
-                "; these are scheduled records, which will not be delivered, or cancellations, which are undone",
+                "; this topic holds scheduled records: lost records will not be delivered, and lost \
+                 cancellations no longer take effect",
             );
         } else if lost.is_some() && self.name.topic().starts_with("__") {
             what.push_str("; this topic holds the broker's internal state, so records and jobs may be delivered again");

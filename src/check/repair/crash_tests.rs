@@ -84,7 +84,7 @@ fn power_cut_at_any_step_loses_only_the_damaged_batches() {
 }
 
 #[test]
-fn power_cut_search_notices_a_missing_sync() {
+fn negative_control_power_cut_test_fails_when_a_repair_sync_is_disabled() {
     for point in [SyncPoint::Repair, SyncPoint::SideFile] {
         let disk = SimulatedDisk::new();
         disk.switch_off(point);
@@ -113,7 +113,7 @@ fn full_disk_at_any_step_leaves_a_repairable_log() {
 /// A crash can leave a corrupt header below the recovery point, without the index entries that would let a read skip
 /// it.
 #[test]
-fn append_after_a_crash_with_a_damaged_header_is_readable() {
+fn record_appended_after_recovery_from_a_corrupt_batch_header_is_readable() {
     let dir = tempfile::tempdir().unwrap();
     let send = |count| {
         let broker = Broker::open(dir.path()).unwrap();

@@ -1,4 +1,5 @@
-//! Detection of batches that are only the content of a record, such as a value with raw bytes of a log.
+//! Detection of byte sequences that look like a valid batch but lie inside a record, for example in a value that holds
+//! raw bytes of another log.
 
 use std::io;
 use std::ops::Range;
@@ -58,7 +59,8 @@ struct RecordFieldCursor<'a> {
     position: u64,
     end: u64,
     batch: &'a Range<u64>,
-    /// Whether one of the skipped fields contains all of `batch`.
+    /// Whether one of the skipped fields (key, value or header) fully contains the byte range `batch`, so that the
+    /// apparent batch is only record content.
     encloses_batch: bool,
 }
 

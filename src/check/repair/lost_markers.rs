@@ -44,7 +44,7 @@ pub(super) struct RestoredMarker {
     pub(super) producer: ProducerEpoch,
     kind: ControlType,
     timestamp: Timestamp,
-    /// The first offset of the transaction, if it is aborted because its outcome is unknown.
+    /// Set if the transaction's real outcome is unknown and the repair aborts it. Holds the transaction's first offset.
     pub(super) in_doubt_from: Option<Offset>,
 }
 
@@ -126,7 +126,7 @@ struct OngoingTransaction {
     latest_batch: TransactionalBatch,
 }
 
-/// The state of a log's transactions, replayed in offset order up to each hole.
+/// The state of a log's transactions, rebuilt by replaying its batches in offset order up to each unreadable range.
 struct TransactionReplay {
     batches: Vec<TransactionalBatch>,
     /// The number of `batches` that have been replayed.
@@ -136,10 +136,11 @@ struct TransactionReplay {
     indexes: BTreeMap<Offset, AbortedIndex>,
 }
 
-/// Adds the markers to write to each hole in `repairs`. `segments` holds the base offset and length of every segment of
-/// the log.
+/// Determines the transaction markers to restore in each hole (unreadable range) of `repairs`, and stores them in that
+/// hole. `segments` holds the base offset and length of every segment of the log.
 ///
-/// Returns the first offset of a hole that has fewer offsets than transactions in doubt. Such a log cannot be repaired safely.
+/// Returns `None` on success. If a hole has too few offsets for the markers that it needs, returns the first offset of
+/// that hole. Such a log cannot be repaired safely.
 pub(super) fn restore_markers(
     log: LogDir<'_>,
     segments: &[(Offset, u64)],
@@ -211,7 +212,8 @@ impl TransactionReplay {
         }
     }
 
-    /// Returns the markers to write into a hole, sorted by offset, or `None` if the hole has too few offsets for them.
+    /// Returns the transaction markers to write in place of the unreadable range `hole`, sorted by offset. Returns
+    /// `None` if the range has fewer offsets than there are markers.
     fn markers_for_hole(
         &self,
         file: &dyn DiskFile,
@@ -229,8 +231,8 @@ impl TransactionReplay {
         {
             return Ok(Some(vec![marker]));
         }
-        // Restore listed aborts even if the whole transaction lies in the hole: Kafka's consumers skip the records of a
-        // listed producer until they see its marker.
+        // Restore every abort marker that the `.txnindex` lists in this unreadable range, even if all records of the
+        // transaction are lost too. Kafka's consumers skip a listed producer's records until they see its abort marker.
         let listed = self.aborted().filter(|entry| hole.offsets.contains(&entry.last_offset));
         let mut markers: BTreeMap<_, _> =
             listed.map(|entry| (entry.last_offset, self.abort(entry.producer_id, entry.last_offset))).collect();
@@ -295,7 +297,8 @@ impl TransactionReplay {
         Ok(None)
     }
 
-    /// Returns whether the transaction may have ended in `hole` with an unknown outcome.
+    /// Returns whether the transaction `open` may have had its commit or abort marker in the unreadable range `hole`,
+    /// with no evidence of which one it was.
     fn is_in_doubt(&self, open: &OngoingTransaction, base: Offset, hole: &SegmentHole) -> bool {
         let producer = open.latest_batch.producer;
         let is_listed = self.aborted().any(|entry| {
@@ -320,7 +323,8 @@ fn may_hold_marker(hole: &SegmentHole, header: &BatchHeader) -> bool {
         return false;
     }
     let is_one_batch = offsets == 1 || header.size() == len || Offset::from(header.last_offset_delta()) + 1 == offsets;
-    // A marker differs from a batch of records in two fields, so damage to one of them cannot disguise it.
+    // Check both the control flag and the sequence number. A transaction marker differs from a data batch in both, so
+    // one corrupt field cannot make a marker look like a data batch.
     let has_records = !header.is_control()
         && 0 < header.record_count()
         && (0 <= header.base_sequence() || header.producer_id().is_none())

@@ -63,16 +63,19 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             let (name, what) = match (&plan.corrupt, only_copy) {
                 (Some((name, ..)), _) => (
                     name,
-                    "this replacement segment is corrupt: if the segments that it replaces still exist, move it \
-                     out of the directory; otherwise remove the suffix `.swap`. Then run the repair again",
+                    "this replacement segment is corrupt. If the segments that it replaces still exist, move \
+                     this file out of the directory; otherwise remove the suffix `.swap` from its name. Then \
+                     run the repair again",
                 ),
                 (None, Some((name, _))) => (
                     name,
-                    "no segment holds the records of this file: remove the suffix after `.log` to use it, then repair again",
+                    "this file holds records that are missing from the log: rename it so that its name ends in \
+                     `.log`, then run the repair again",
                 ),
                 (None, None) => (
                     &entry.name,
-                    "a segment replacement or deletion was interrupted: open the directory first, which completes it",
+                    "a segment replacement or deletion was interrupted: open the data directory with a broker \
+                     to complete it, then run the repair again",
                 ),
             };
             self.record_unrepaired(&self.dir.join(name), what);
@@ -110,8 +113,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         &*self.context.directory.disk
     }
 
-    /// Repairs a log that has no segments. If it has no checkpoint either and the topic file does not list it, nothing
-    /// was lost, and the next open creates it.
+    /// Repairs a log that has no segments. If the log has no checkpoint either and the topic file does not list the
+    /// partition, nothing was lost, and the next open creates the log.
     fn repair_empty(&mut self) -> Result<()> {
         let (offset, reason) = match self.checkpoint {
             Some(Checkpoint { log_start, log_end, .. }) => {
@@ -133,7 +136,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         self.reset_log(offset, &reason)
     }
 
-    /// Returns whether the topic file lists this partition as live and created.
+    /// Returns whether the topic file says that the topic is live and that this partition's directory has been created.
     fn is_listed_in_topic_file(&self) -> bool {
         let path = self.context.directory.path.join(format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
         let file = read_text(self.disk(), &path).ok().and_then(|text| TopicFile::from_text(&text).ok());
@@ -216,8 +219,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             {
                 true
             }
-            // Recovery removes a torn write by itself. But if intact batches follow, this is a corrupt length field and
-            // not a torn write.
+            // A torn write at the end of the log needs no repair, because recovery truncates it. But if intact batches
+            // follow, the cause is a corrupt length field instead of a torn write.
             Some(_) => {
                 let file = self.disk().open(&self.segment_path(index), OpenMode::Read)?;
                 let range = scan_segment.scan.valid_end..FilePos::try_from(len).unwrap_or(FilePos::MAX);
@@ -461,17 +464,19 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let (what, lost_end) = match self.checkpoint {
             Some(old) if end < old.recovery_point.max(old.log_start) => {
                 let what = format!(
-                    "the log ends at offset {end}, below its recovery point or log start {}: this end is \
-                     accepted, and a new leader epoch starts",
+                    "the log ends at offset {end}, below its recovery point or log start {}: the repair accepts \
+                     the shorter log, and a new leader epoch starts",
                     old.recovery_point.max(old.log_start)
                 );
                 (what, true)
             }
             Some(old) if old.log_start < corrected.log_start => {
-                (format!("the log start moves to {} from {}", corrected.log_start, old.log_start), false)
+                (format!("the log start offset is raised to {} (it was {})", corrected.log_start, old.log_start), false)
             }
             _ => match self.damaged_checkpoint {
-                Some(what) => (format!("{what}; rewritten for offsets {} to {end}", corrected.log_start), false),
+                Some(what) => {
+                    (format!("{what}; the checkpoint is rewritten for offsets {} to {end}", corrected.log_start), false)
+                }
                 None => return Ok(()),
             },
         };

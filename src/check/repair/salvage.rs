@@ -25,7 +25,8 @@ pub(super) struct SegmentSalvage<'a> {
     pub(super) len: FilePos,
     /// Below this offset, compaction may have left gaps.
     pub(super) gaps_below: Offset,
-    /// The end (exclusive) of the segment's offsets, if the next segment or the checkpoint states it.
+    /// The exclusive upper bound of the segment's offsets, if it is known from the next segment's base offset or from
+    /// the checkpoint.
     pub(super) limit: Option<Offset>,
     /// The offset index: the last offset of the batch at each position.
     pub(super) index: BTreeMap<FilePos, Offset>,
@@ -36,7 +37,8 @@ pub(super) struct SegmentSalvage<'a> {
 pub(super) struct BatchRun {
     pub(super) start: SegmentEnd,
     pub(super) end: SegmentEnd,
-    /// Whether something other than a single base offset field supports the run's offsets.
+    /// Whether the offsets of these batches are confirmed by other evidence, such as an adjacent batch or an index
+    /// entry. A base offset alone is unreliable, because no checksum covers it.
     is_confirmed: bool,
 }
 
@@ -50,16 +52,18 @@ impl BatchRun {
 struct BatchChain {
     bytes: Range<FilePos>,
     runs: Vec<BatchRun>,
-    /// Whether the chain is known not to be embedded in a record.
+    /// Whether these batches are known to belong to the segment itself, and not to be bytes inside a record's value.
     is_anchored: bool,
 }
 
 impl SegmentSalvage<'_> {
-    /// Returns the batches to keep, ordered by position and by offset.
+    /// Returns the intact batches to keep, grouped into sequences with consecutive offsets. The result is ordered by
+    /// both file position and offset.
     pub(super) fn runs(&self) -> io::Result<Vec<BatchRun>> {
         let mut kept: Vec<BatchChain> = Vec::new();
         let chains = self.chains()?;
-        // Iterate backwards, so that each chain is checked against the nearest later chain that is kept.
+        // Iterate backwards, so that each chain of adjacent batches is checked against the nearest later chain that was
+        // accepted.
         for chain in chains.into_iter().rev() {
             if chain.is_anchored || self.precedes_damaged_batch(&chain, kept.last())? {
                 kept.push(chain);
@@ -69,7 +73,8 @@ impl SegmentSalvage<'_> {
         Ok(self.remove_contradictions(&runs.filter(|run| self.is_within_segment(run)).collect::<Vec<_>>()))
     }
 
-    /// Finds all chains, except those that lie in a record whose framing is intact.
+    /// Finds all sequences of adjacent batches with valid checksums. Skips sequences that lie inside a well-formed
+    /// record, because those are only record content.
     fn chains(&self) -> io::Result<Vec<BatchChain>> {
         let mut chains = vec![BatchChain { is_anchored: true, ..self.chain_at(0)? }];
         let mut damage = chains.last().map_or(0, |chain| chain.bytes.end);
@@ -84,12 +89,14 @@ impl SegmentSalvage<'_> {
             if let Some(first) = chain.runs.first_mut() {
                 first.is_confirmed |= framed.is_some();
             }
-            // No record starts in a batch header, although its checksum and timestamps can resemble one.
+            // If the damaged range starts with a batch header, search for records only after that header. Its checksum
+            // and timestamps could be mistaken for the start of a record.
             let is_header = chains.last().is_some_and(|last| last.is_anchored && last.bytes.end == damage);
             let records = if is_header { damage.saturating_add(HEADER_LEN as FilePos) } else { damage };
             let size = FilePos::try_from(self.header_at(start)?.size()).unwrap_or(FilePos::MAX);
             let enclosing = enclosing_record_end(self.file, records, start..start.saturating_add(size), self.len)?;
-            // The search starts one byte after `damage`, and a batch can start exactly where the record ends.
+            // Resume one byte before the end of the enclosing record: the next search starts at `damage + 1`, and a
+            // batch can start exactly where the record ends.
             damage = enclosing.map_or(chain.bytes.end, |end| end - 1).max(start + 1);
             if enclosing.is_none() {
                 chains.push(chain);
@@ -98,7 +105,8 @@ impl SegmentSalvage<'_> {
         Ok(chains)
     }
 
-    /// Returns the position after the damaged batch at `file_pos`, if both its length and its offsets lead to a batch there.
+    /// Returns the position of the batch that follows the damaged batch at `file_pos`, provided that the damaged
+    /// header's length points to a batch whose base offset continues the damaged header's offsets.
     fn batch_after_damaged_one(&self, file_pos: FilePos) -> io::Result<Option<FilePos>> {
         let header = self.header_at(file_pos)?;
         let Some(end) = claimed_end(file_pos, &header).filter(|end| end.file_pos < self.len) else { return Ok(None) };
@@ -107,12 +115,14 @@ impl SegmentSalvage<'_> {
         Ok((found.batches > 0).then_some(end.file_pos))
     }
 
-    /// Reads the chain that starts at `start`. A batch with malformed records continues the chain, but is in no run.
+    /// Reads the sequence of adjacent batches with valid checksums that starts at byte `start`. A batch with malformed
+    /// records does not end the sequence, but is left out of the batches to keep.
     fn chain_at(&self, start: FilePos) -> io::Result<BatchChain> {
         let mut chain = BatchChain { bytes: start..start, runs: Vec::new(), is_anchored: false };
         let mut inflater = Decompressor::default();
         loop {
-            // A scan stops where offsets go backwards, so it is restarted with the base offset that the header claims.
+            // A scan stops at a batch whose offsets go backwards, so start each new scan at the base offset in the next
+            // batch's own header.
             let from = self.header_at(chain.bytes.end)?.base_offset();
             let offsets = ScanOffsets { base: from, from, gaps_below: Offset::MAX };
             let found = scan_until(self.file, chain.bytes.end..self.len, offsets, |file_pos, batch| {
@@ -147,8 +157,8 @@ impl SegmentSalvage<'_> {
             || (end.file_pos == self.len && Some(end.offset) == self.limit)
     }
 
-    /// Returns whether the bytes after `chain` are the remains of the segment's next batch, and not the rest of an
-    /// enclosing record.
+    /// Returns whether the bytes after `chain` look like a damaged batch of the segment. If so, `chain` belongs to the
+    /// segment itself and is not embedded in a record.
     fn precedes_damaged_batch(&self, chain: &BatchChain, next: Option<&BatchChain>) -> io::Result<bool> {
         let Some(end) = chain.runs.last().map(|run| run.end.offset) else { return Ok(false) };
         let next_start =
@@ -159,7 +169,8 @@ impl SegmentSalvage<'_> {
         let (file_pos, next_pos) = (chain.bytes.end, next.map_or(self.len, |next| next.bytes.start));
         let header = self.header_at(file_pos)?;
         let header_end = file_pos.saturating_add(HEADER_LEN as FilePos);
-        // Zeroing can start within the base offset and spare its leading bytes.
+        // Also treat the header as zeroed if only the first bytes of its 8-byte base offset are non-zero, because a
+        // zeroed range can start in the middle of that field.
         let is_zeroed = header_end <= self.len && data_end(self.file, file_pos, header_end)? < file_pos + 8;
         let is_framed =
             header.size() >= HEADER_LEN && u64::from(file_pos) + header.size() as u64 == u64::from(next_pos);
@@ -173,7 +184,8 @@ impl SegmentSalvage<'_> {
         self.base <= run.start.offset && run.end.offset <= limit && (run.is_confirmed || !starts_late)
     }
 
-    /// Removes runs until the offsets of the remaining ones increase.
+    /// Drops sequences of batches whose offsets contradict those of other sequences, until the offsets of the remaining
+    /// ones increase with their file position.
     fn remove_contradictions(&self, runs: &[BatchRun]) -> Vec<BatchRun> {
         let mut kept: Vec<BatchRun> = Vec::new();
         'runs: for (index, run) in runs.iter().enumerate() {
@@ -217,7 +229,8 @@ impl SegmentSalvage<'_> {
             let end = u64::from(start.file_pos) + header.size() as u64;
             let count = Offset::from(header.record_count());
             if header.size() < HEADER_LEN || count <= 0 || count != Offset::from(header.last_offset_delta()) + 1 {
-                // Without a header, allow one record per byte.
+                // Without a usable batch header, the record count is unknown, so assume the upper bound of one record
+                // per byte.
                 return Ok(start.offset.saturating_add(Offset::from(data_end - start.file_pos)));
             }
             start = SegmentEnd {
@@ -236,7 +249,8 @@ impl SegmentSalvage<'_> {
     }
 }
 
-/// Maximum size in bytes of a chain that may be embedded in a record: the default of `max.message.bytes`, rounded up.
+/// Maximum size in bytes of a sequence of batches that could be embedded in a record's value. It is the default of
+/// `max.message.bytes`, rounded up.
 const EMBEDDED_MAX: usize = 2 << 20;
 
 /// Returns the end of the batch according to the unvalidated header at `file_pos`.

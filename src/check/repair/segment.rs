@@ -30,7 +30,8 @@ pub(super) struct SegmentHole {
     pub(super) bytes: Range<FilePos>,
     /// The lost offsets. The range is empty if the bytes are garbage between consecutive batches.
     pub(super) offsets: Range<Offset>,
-    /// Whether each of the offsets is known to have had a record.
+    /// Whether every offset in the lost range is known to have held a record, so that the number of lost records is
+    /// exact instead of an upper bound.
     pub(super) is_exact: bool,
     /// The transaction markers to write into the hole, sorted by offset.
     pub(super) markers: Vec<RestoredMarker>,
@@ -43,7 +44,8 @@ pub(super) struct SegmentRepair {
     pub(super) len: FilePos,
     /// The unreadable ranges, sorted by file position.
     pub(super) holes: Vec<SegmentHole>,
-    /// The end of the last batch that is kept or replaced, in the old file. Any bytes after it are left to recovery.
+    /// The end, in the old file, of the last batch that the rewrite copies or replaces. Recovery deals with any bytes
+    /// after that position at the next open.
     pub(super) end: SegmentEnd,
     /// The new index of aborted transactions, if it changes.
     pub(super) aborted: Option<AbortedIndex>,
@@ -80,7 +82,8 @@ impl SegmentRepair {
         Ok((fits && !repair.holes.is_empty()).then_some(repair))
     }
 
-    /// Adds a hole for any bytes or offsets between the current end and `to`, and then moves the end to `to`.
+    /// Records any bytes or offsets between `self.end` and `to` as an unreadable range, and then advances `self.end` to
+    /// `to`.
     fn add_hole(&mut self, to: SegmentEnd, gaps_below: Offset, is_end_known: bool) {
         let (bytes, offsets) = (self.end.file_pos..to.file_pos, self.end.offset..to.offset);
         let is_compacted = offsets.start < gaps_below;

@@ -41,7 +41,7 @@ pub(super) fn rebuild_topic_file(
         return Ok(());
     }
     if let Some(file) = read_topic_copy(&**disk, &context.directory.path, topic) {
-        if context.begin_step(None, &path, format!("{damage}: restored from its redundant copy"))? {
+        if context.begin_step(None, &path, format!("{damage}: the topic file is restored from its redundant copy"))? {
             write_topic_file(context.directory, &path, &file)?;
         }
         return Ok(());
@@ -65,7 +65,9 @@ pub(super) fn rebuild_topic_file(
         );
         return Ok(());
     }
-    let what = format!("{damage}: rebuilt with {count} partitions, default settings and unlimited retention");
+    let what = format!(
+        "{damage}: the topic file is rebuilt with {count} partitions, default settings and unlimited retention"
+    );
     if !context.begin_step(None, &path, what)? {
         return Ok(());
     }

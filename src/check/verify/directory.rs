@@ -93,10 +93,10 @@ impl DirectoryCheck<'_> {
                     continue;
                 }
                 _ if ["-delete", "-future", "-stray"].iter().any(|ending| name.ends_with(ending)) => {
-                    "a partition directory that is not in use"
+                    "this partition directory is no longer in use"
                 }
-                _ if name.contains(".corrupt") => "a corrupt file that was quarantined",
-                _ => "an unrecognized file or directory",
+                _ if name.contains(".corrupt") => "this corrupt file was quarantined and is no longer used",
+                _ => "this file or directory has a name that thalweg does not recognize",
             };
             self.report(Severity::Note, name, what);
         }
@@ -104,12 +104,16 @@ impl DirectoryCheck<'_> {
 
     fn check_meta_properties(&mut self) {
         if !self.directory.contains(META_PROPERTIES) {
-            return self.report(Severity::Warning, META_PROPERTIES, "the file is missing; the next open recreates it");
+            return self.report(
+                Severity::Warning,
+                META_PROPERTIES,
+                "meta.properties is missing; the next open recreates it",
+            );
         }
         let path = self.directory.path.join(META_PROPERTIES);
         match read_text(&*self.directory.disk, &path) {
             Ok(text) if is_meta_properties(&text) => {}
-            Ok(_) => self.report(Severity::Warning, META_PROPERTIES, "the file has no supported version"),
+            Ok(_) => self.report(Severity::Warning, META_PROPERTIES, "meta.properties has no supported version"),
             Err(error) => self.report(Severity::Error, META_PROPERTIES, format!("could not read: {error}")),
         }
     }
@@ -145,20 +149,21 @@ impl DirectoryCheck<'_> {
         for (topic, existing) in partitions {
             if is_kafka_internal_topic(topic) {
                 for number in existing {
-                    let what = "an internal partition of a Kafka broker; it is ignored";
+                    let what = "this partition belongs to an internal topic of a Kafka broker, so thalweg ignores it";
                     self.report(Severity::Note, &TopicPartition::new(topic, number).to_string(), what);
                 }
                 continue;
             }
             for number in (0..existing.last().copied().unwrap_or(0)).take(existing.len() + 100) {
                 if existing.binary_search(&number).is_err() {
-                    let what = "the directory is missing, although this topic without a topic file has higher partitions; \
-                     the partition will be unavailable";
+                    let what = "the partition directory is missing, but higher-numbered partitions of the topic exist; \
+                     this partition will be unavailable after the topic is imported";
                     self.report(Severity::Warning, &TopicPartition::new(topic, number).to_string(), what);
                 }
             }
             for number in &existing {
-                let what = "the partition has no topic file; the next open imports it if it contains records";
+                let what = "the partition's topic has no topic file; the next open imports the partition if it \
+                 contains records";
                 self.report(Severity::Note, &TopicPartition::new(topic, *number).to_string(), what);
             }
             self.check_topic(topic, None, &existing);
@@ -180,14 +185,18 @@ impl DirectoryCheck<'_> {
         let topic = topic_of_file(name).filter(|_| TopicFile::unsupported_version(&text).is_none());
         let file = topic.and_then(|topic| read_topic_copy(&*self.directory.disk, &self.directory.path, topic));
         match file {
-            Some(_) => self.report(Severity::Warning, name, format!("{what}; the next open uses the redundant copy")),
+            Some(_) => self.report(
+                Severity::Warning,
+                name,
+                format!("{what}; the next open uses the redundant copy of the topic file"),
+            ),
             None => self.report(Severity::Error, name, format!("{what}; the topic cannot be used")),
         }
         file
     }
 
-    /// Compares the partition directories in `existing` with the topic file. Removes from `existing` the leftovers of
-    /// interrupted partition creations.
+    /// Compares the partition numbers in `existing`, which have a directory, with the topic file. Removes from
+    /// `existing` the directories left by an interrupted partition creation.
     fn check_partition_numbers(&mut self, topic: &str, file: &TopicFile, existing: &mut Vec<i32>) {
         for number in (0..file.partitions).filter(|number| file.is_materialized(*number)) {
             if existing.binary_search(&number).is_err() {
@@ -205,7 +214,7 @@ impl DirectoryCheck<'_> {
             let id = Some(file.id).filter(|_| !is_in_range);
             let is_leftover = is_leftover(&*self.directory.disk, &dir, id).unwrap_or(false);
             if is_leftover {
-                let what = "left by an interrupted partition creation; the next open removes it";
+                let what = "this directory was left by an interrupted partition creation; the next open removes it";
                 self.report(Severity::Note, &name, what);
             } else if !is_in_range {
                 let what = format!("the topic has only {} partitions; this directory is ignored", file.partitions);

@@ -69,7 +69,11 @@ impl PartitionCheck<'_> {
         let (mut segments, strays) = segments(entries);
         for base in strays {
             let path = segment_path(&self.context.dir, base, SegmentFile::Log);
-            self.report(Finding::new(Severity::Note, path, "an empty segment between other segments; it is ignored"));
+            self.report(Finding::new(
+                Severity::Note,
+                path,
+                "this segment is empty and lies between other segments, so it is ignored",
+            ));
         }
         self.load_checkpoint(has(CHECKPOINT_FILE));
         self.check_epochs(has(LEADER_EPOCHS));
@@ -189,7 +193,7 @@ impl PartitionCheck<'_> {
             FileKind::Quarantined(..) => Some((
                 Severity::Note,
                 None,
-                format!("{} bytes that recovery or repair removed from the log", entry.len),
+                format!("this file holds {} bytes that recovery or repair removed from the log", entry.len),
             )),
             FileKind::Leftover if is_replacement_file(&entry.name) => {
                 Some(self.check_replacement_file(&entry.name, entry.len))
@@ -204,20 +208,20 @@ impl PartitionCheck<'_> {
         }
     }
 
-    /// Reports leftover files whose records are in no segment, and returns their names. An open does not delete such
-    /// files.
+    /// Reports files that are marked as obsolete although no segment holds their records, and returns their names.
+    /// Opening the log does not delete such files.
     fn check_only_copies(&mut self, entries: &[DiskEntry]) -> Vec<String> {
         let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
         if self.checkpoint.is_none() || !files.iter().any(|name| is_replacement_file(name)) {
             return Vec::new();
         }
-        // A file that cannot be read is reported by its own check.
+        // Ignore read errors here: an unreadable file is reported when that file itself is checked.
         let plan =
             LeftoverPlan::examine(self.context.disk, &self.context.dir, &files, self.checkpoint).unwrap_or_default();
         let mut names = Vec::new();
         for (name, offset) in plan.only_copies.into_iter().filter(|(name, _)| is_replacement_file(name)) {
-            let what = "marked as obsolete, but no segment holds its records: restore the missing segment, or remove the suffix \
-                        after `.log` to use this file";
+            let what = "this file is marked as obsolete, but no segment holds its records: restore the missing \
+             segment, or rename this file so that its name ends in `.log`";
             self.report(Finding::new(Severity::Error, self.path(&name), what).with_location(None, Some(offset)));
             names.push(name);
         }
@@ -227,7 +231,8 @@ impl PartitionCheck<'_> {
     /// Checks a file that the next open renames or removes, and returns the severity, position and text of its finding.
     /// A `.swap` segment is scanned, because the open also scans it before using it.
     fn check_replacement_file(&self, name: &str, len: u64) -> (Severity, Option<u64>, String) {
-        let what = "left by an interrupted segment replacement or deletion; the next open completes it";
+        let what =
+            "this file was left by an interrupted segment replacement or deletion, which the next open completes";
         let finished = (Severity::Warning, None, what.to_owned());
         let base = name.strip_suffix(".swap").and_then(|name| SegmentFile::Log.base_of(name));
         let Some(base) = base.filter(|_| self.has_pending_swap) else { return finished };
@@ -261,8 +266,8 @@ impl PartitionCheck<'_> {
             let next = segments.get(index + 1).map(|(next, _)| *next);
             let path = segment_path(&self.context.dir, *base, SegmentFile::Log);
             if follows_truncation {
-                let what = "the segment follows the point where the next open truncates the log, so it will be removed \
-                 from the log";
+                let what = "the next open will remove this segment from the log, because it truncates the log at an \
+                 earlier offset";
                 self.report(Finding::new(Severity::Warning, &path, what).with_location(None, Some(*base)));
             }
             let scan_segment = match self.scan_segment(*base, *len, next.is_none()) {
@@ -421,8 +426,9 @@ impl PartitionCheck<'_> {
             && (end.offset, end.base, end.file_pos) != (log_end, active_base, active_size)
         {
             let what = format!(
-                "the log ends at offset {} (byte {} of segment {}), but it was closed at offset {log_end} (byte \
-                 {active_size} of segment {active_base}); the next open scans its end",
+                "the log ends at offset {} (byte {} of segment {}), but its checkpoint says that it was closed \
+                 at offset {log_end} (byte {active_size} of segment {active_base}); the next open scans the end \
+                 of the log",
                 end.offset, end.file_pos, end.base
             );
             self.report(Finding::new(Severity::Warning, &path, what));

@@ -62,7 +62,7 @@ impl fmt::Display for Verification {
             f,
             "{}: {} topics, {} partitions, {} segments, {} batches, {} records, {} bytes; {} errors, {} warnings, {} notes",
             match (self.live, self.clean) {
-                (true, _) => "sealed segments of an open directory",
+                (true, _) => "checked only the sealed segments of an open directory",
                 (false, true) => "closed cleanly",
                 (false, false) => "not closed cleanly",
             },

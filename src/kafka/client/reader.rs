@@ -321,7 +321,8 @@ impl ConsumerTransport for KafkaReader {
             self.client.context().pending_rebalance.lock().take_if(|is_assignment| *is_assignment).is_some();
         let is_cooperative = self.is_cooperative();
         let done = if !is_by_group && is_cooperative {
-            // The client is still in cooperative mode from an earlier subscription.
+            // These partitions are assigned manually, but librdkafka still uses the cooperative protocol of an earlier
+            // subscription, so the incremental calls are required.
             self.client
                 .incremental_unassign(&assigned)
                 .and_then(|()| self.client.incremental_assign(&partition_offset_list(all).unwrap_or_default()))

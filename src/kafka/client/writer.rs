@@ -55,7 +55,7 @@ pub(super) struct KafkaWriter {
     is_dropped: Arc<AtomicBool>,
     /// Counters of in-flight records, one per interval between flushes. New records are counted in the last one.
     generations: Mutex<Vec<InFlightCounter>>,
-    /// `max.request.size`.
+    /// The producer's `max.request.size` setting, in bytes.
     max_request_size: usize,
     /// Empty if the producer is not transactional.
     transactional_id: String,
@@ -72,8 +72,8 @@ impl std::fmt::Debug for KafkaWriter {
 struct DeliveryContext {
     /// Completed by the next delivery report. Set while a sender waits for space in librdkafka's queue.
     capacity_signal: Mutex<Option<Arc<OneShot<()>>>>,
-    /// Whether a transaction has begun and the producer is not closing. A purged record then fails with
-    /// `TransactionAborted`.
+    /// Whether a transaction has begun and the producer is not closing. While this is set, a record that librdkafka
+    /// purges from its queue fails with `TransactionAborted`.
     is_in_transaction: AtomicBool,
     max_request_size: usize,
 }

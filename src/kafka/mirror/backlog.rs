@@ -27,11 +27,12 @@ const RECOMMIT_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum length in bytes of a committed topic pattern. A longer pattern is committed as `.*`.
 const MAX_PATTERN_BYTES: usize = 1000;
 
-/// The nonexistent topic under which the pattern is committed. This entry keeps the group alive even if all mirrored
-/// topics are deleted.
+/// A placeholder topic name, which never exists. The mirror stores its topic pattern as the metadata of an offset
+/// commit for this name. That commit keeps the mirror's group alive even if all mirrored topics are deleted.
 const PATTERN_TOPIC: &str = "__mirror_pattern";
 
-/// The commit metadata that marks a position as a guess.
+/// The offset commit metadata that marks a mirror's position as only assumed (the log start), and not confirmed by the
+/// cluster.
 const GUESSED: &str = "guessed";
 
 /// A mirror's position in one local partition.
@@ -40,8 +41,8 @@ struct MirrorPosition {
     partition: Arc<Partition>,
     /// The mirror needs no record below this offset.
     offset: Offset,
-    /// Whether `offset` is just the log start, used because the mirror found no commit. The cluster's checkpoint may be
-    /// lower.
+    /// Whether `offset` is only an assumption: the mirror found no committed offset and used the log start. The
+    /// checkpoint stored on the cluster may be lower.
     is_guess: bool,
 }
 
@@ -121,9 +122,9 @@ impl Backlog {
         }
     }
 
-    /// Commits the positions to the local group, along with the topic pattern, which protects topics that the mirror
-    /// has not seen yet. A failure is only logged: on a full disk the mirror must keep running, because it is what
-    /// frees space.
+    /// Commits the mirror's positions and its topic pattern to its local group. The pattern keeps other mirrors from
+    /// deleting records of matching topics that this mirror has not seen yet. A failure is only logged, because on a
+    /// full disk the mirror must keep running to free space.
     pub(super) fn commit(&mut self, engine: &Engine, config: &MirrorConfig) {
         let now = engine.clock.instant();
         if config.is_from_cluster || self.committed.is_some_and(|then| now < then + RECOMMIT_INTERVAL) {
@@ -139,7 +140,8 @@ impl Backlog {
             Ok(()) => self.committed = Some(now),
             Err(_) if engine.check_open().is_err() => {}
             Err(error) => tracing::warn!(
-                "could not commit the mirror's positions, which keep other mirrors from deleting its records: {error}"
+                "could not commit the mirror's positions to its local group, so other mirrors may delete \
+                 records that this mirror still needs: {error}"
             ),
         }
     }
@@ -153,8 +155,8 @@ impl Backlog {
     /// automatically, because other mirrors would then delete its records.
     pub(super) fn advise_new_id(&self) -> String {
         format!(
-            "Give the mirror another id to replicate the remaining local records again. Once it runs, delete \
-             the local group {}, which retains the records",
+            "To replicate the remaining local records again, give the mirror a new id. Once the new mirror is \
+             running, delete the local group {}, which keeps those records from being deleted",
             self.group
         )
     }

@@ -98,7 +98,8 @@ pub(super) fn to_cluster(
             translated.ahead.push(name.clone());
             continue;
         }
-        // The plain commit fails if the group has members. The transactional one survives a power cut.
+        // Commit the offsets twice. This plain commit fails if the group has active members, which serves as a check.
+        // The transactional commit that follows makes the offsets survive a power cut.
         committer.commit(&offsets, CommitMode::Sync).map_err(to_failure)?;
         let metadata = committer.group_metadata().ok_or_else(|| {
             ClusterFailure::Transient(cluster_error(format!("could not commit offsets for group {name}"), true))
@@ -127,9 +128,9 @@ fn active_members_error(group: &str) -> ClusterFailure {
 
 fn records_differ_error(group: &str, partition: &TopicPartition) -> ClusterFailure {
     let text = format!(
-        "the unread records of group {group} in {partition} differ on the two sides: another producer wrote to \
-         the target, or records were dead-lettered or deleted. Let the group consume to the end first, or reset \
-         its offsets manually"
+        "cannot translate the offsets of group {group}: its unread records in {partition} differ between the \
+         local log and the cluster, because another producer wrote to the target, or records were dead-lettered \
+         or deleted. Let the group consume to the end first, or reset its offsets manually"
     );
     ClusterFailure::Permanent(cluster_error(text, false))
 }
@@ -184,7 +185,8 @@ pub(super) fn from_cluster(
                     unread.iter().filter(|(offset, _)| *offset < next).map(|(_, digest)| *digest).collect();
                 let end = local.log_end().map_err(ClusterFailure::Permanent)?;
                 let position = end - unread.len() as i64;
-                // Local retention may have deleted the oldest unread records, so compare only the suffix.
+                // Local retention may have deleted the oldest unread records, so only require that the records still in
+                // the local log match the last of the unread records.
                 if position < 0
                     || !unread.ends_with(&local_digests(local, position, end).map_err(ClusterFailure::Permanent)?)
                 {
@@ -210,8 +212,8 @@ pub(super) fn from_cluster(
             return Err(active_members_error(group.name()));
         }
         engine.coordinator.alter_offsets(group.name(), &offsets).map_err(ClusterFailure::Permanent)?;
-        // The run reports the group as translated, so the commit must survive a power cut regardless of
-        // `offsets.topic.durability`.
+        // Sync the commit regardless of `offsets.topic.durability`. The mirror reports this group's offsets as
+        // translated, so they must survive a power cut.
         let offsets = engine.coordinator.offsets_partition(group.name()).map_err(ClusterFailure::Permanent)?;
         offsets.sync_to(Offset::MAX).map_err(ClusterFailure::Permanent)?;
         translated.count += 1;
@@ -235,8 +237,8 @@ fn local_digests(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<
     Ok(found)
 }
 
-/// Returns the cluster offset from which exactly the records with these digests remain, or `None` if the partition does
-/// not end with them.
+/// Returns the offset in the cluster's partition at which its last `unread.len()` records start, if their checksums
+/// equal `unread`. Returns `None` if the partition ends with other records.
 fn offset_from_end(cluster: &ClusterAdmin, topic: &str, number: i32, unread: &[u32]) -> ClusterResult<Option<Offset>> {
     let (start, end) = cluster.watermarks(topic, number)?;
     if unread.is_empty() {

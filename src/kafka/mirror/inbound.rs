@@ -62,7 +62,7 @@ struct PartitionCopy {
     bytes: usize,
     /// The partition's end offset on the cluster, as last measured.
     end: Offset,
-    /// The timestamp of the last record received since `end` was measured.
+    /// The timestamp of the last record received since the partition's end offset was last fetched from the cluster.
     time: Option<Timestamp>,
     /// Whether `next` has changed since the last checkpoint.
     needs_checkpoint: bool,
@@ -89,7 +89,8 @@ impl<'a> InboundSession<'a> {
     pub(super) fn refresh_topics(&mut self) -> ClusterResult<bool> {
         let pattern = self.config.pattern().map_err(ClusterFailure::Permanent)?;
         let found: HashMap<_, _> = self.cluster.topics()?.into_iter().collect();
-        // Restart the session. If the topic is recreated, the new session compares its records with the local copy.
+        // If a copied partition has disappeared from the cluster, fail so that the session restarts. If the topic is
+        // recreated, the new session compares its records with the local copy.
         let is_gone = |name: &&TopicPartition| found.get(name.topic()).is_none_or(|count| *count <= name.partition());
         if let Some(gone) = self.copies.keys().find(is_gone) {
             return Err(ClusterFailure::Transient(cluster_error(
@@ -198,8 +199,8 @@ impl<'a> InboundSession<'a> {
         if header.is_some() {
             return Ok((header.max(committed), last)); // the committed offset skips gaps already counted as lost
         }
-        let text =
-            "the topic has records that the mirror did not write: give the copy another name, or delete the topic";
+        let text = "the local topic has records that the mirror did not write: mirror into a topic with another name, \
+             or delete the local topic";
         committed
             .map(|resume_offset| (Some(resume_offset), None))
             .ok_or_else(|| Error::illegal_state(text).in_partition(name))
@@ -299,8 +300,9 @@ impl<'a> InboundSession<'a> {
         self.copies.iter().filter(|(_, copy)| copy.blocked.is_none()).map(|(name, _)| name)
     }
 
-    /// Appends the records received before an unreadable batch, and blocks each partition selected by `among` whose
-    /// next batch is unreadable. Returns the number of appended records. Nothing is assigned afterwards.
+    /// Handles an unreadable batch from the cluster. Appends the records received before that batch, and then stops
+    /// copying each partition selected by `among` whose next batch is unreadable. Returns the number of appended
+    /// records. The consumer is left with no assigned partitions.
     fn block_unreadable(&mut self, among: impl Fn(&TopicPartition) -> bool) -> ClusterResult<u64> {
         let stored = self.append_all_buffered()?;
         self.cluster.unassign()?;
@@ -316,7 +318,8 @@ impl<'a> InboundSession<'a> {
         }
     }
 
-    /// Unblocks the partitions that have become readable. Returns whether any was blocked; nothing is assigned in that case.
+    /// Resumes copying the partitions that were stopped at an unreadable batch and are readable now. Returns whether
+    /// any partition was stopped before the call. If so, the consumer is left with no assigned partitions.
     pub(super) fn retry_blocked(&mut self) -> ClusterResult<bool> {
         let Some(error) = self.blocked() else { return Ok(false) };
         tracing::warn!("the mirror is retrying an unreadable partition: {error}");
@@ -431,8 +434,9 @@ enum InboundPoll {
     Nothing,
     /// The consumer reached the end of the partition with this number.
     End(i32),
-    /// A record was received. The fields are its partition number, if it reaches the measured end, and the number of
-    /// records appended.
+    /// A record was received. The first field is the record's partition number if the record reaches that partition's
+    /// last fetched end offset, and otherwise `None`. The second is the number of records that this poll appended
+    /// locally.
     Record(Option<i32>, u64),
     /// The next batch of some partition is unreadable.
     Unreadable,

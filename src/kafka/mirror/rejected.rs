@@ -16,7 +16,8 @@ const DEAD_LETTER_GROUP: &str = "mirror";
 /// Default maximum batch size in bytes, which is librdkafka's own limit. A topic's `max.message.bytes` may lower it.
 pub(super) const DEFAULT_BATCH_BYTES: i64 = 1_000_000;
 
-/// A partition's limit on records per transaction is removed once it has grown to this value.
+/// After a rejection, the mirror limits a partition's records per transaction, and doubles that limit after each
+/// success. The limit is lifted once it reaches this value.
 const MAX_RECORD_LIMIT: usize = 100_000;
 
 /// Tracks rejected records across transactions.
@@ -55,7 +56,8 @@ impl RejectionTracker {
         why.clone_into(reason);
     }
 
-    /// Halves the partition's limit after an unidentified one of `count` records was rejected.
+    /// Halves the number of records that `partition` may send per transaction, after the cluster rejected a batch of
+    /// `count` records without identifying the invalid one.
     pub(super) fn on_batch_rejected(&mut self, partition: &TopicPartition, count: usize) {
         self.limits.insert(partition.clone(), (count / 2).max(1));
     }
@@ -84,7 +86,8 @@ impl RejectionTracker {
         self.dead_lettered.insert((partition.clone(), offset));
     }
 
-    /// Doubles the partition's limit and forgets the records below `offset`, which are all replicated or dead-lettered.
+    /// Handles a committed transaction: doubles the number of records that `partition` may send per transaction, and
+    /// forgets rejections below `offset`, since those records are all replicated or dead-lettered.
     pub(super) fn on_commit(&mut self, partition: &TopicPartition, offset: Offset) {
         if let Some(limit) = self.limits.get_mut(partition) {
             *limit = limit.saturating_mul(2);

@@ -34,8 +34,8 @@ pub(super) fn delete_replicated(engine: &Engine, source: &MirrorSource, own: &st
             continue;
         }
         for (group, offsets) in readers.get(name.topic()).into_iter().flatten() {
-            // A group with an offset in any partition of a topic is assumed to need all of the partitions where it has
-            // none.
+            // If the group reads this topic but has no offset for this partition, assume that it still needs the whole
+            // partition.
             let position = offsets.get(&name.partition()).copied().unwrap_or(0);
             if position < part.replicated {
                 before = before.min(position);
@@ -56,8 +56,9 @@ type GroupPositions = (String, BTreeMap<i32, Offset>);
 fn readers(engine: &Engine, own: &str) -> Result<HashMap<String, Vec<GroupPositions>>> {
     let mut groups: Vec<(String, Vec<(TopicPartition, Offset)>)> = Vec::new();
     for group in engine.coordinator.describe_all().into_iter().filter(|group| group.listing.group != own) {
-        // Another mirror also needs matching topics that it has not seen yet. Its committed offsets are inserted later
-        // and override these zeros.
+        // If this group belongs to another mirror, treat every topic that matches its pattern as unread from offset 0,
+        // because that mirror may not have seen the topic yet. The group's committed offsets, inserted below, override
+        // these zeros.
         let mut subscribed = Vec::new();
         if let Some(pattern) = pattern_of(&group) {
             let topics = engine.topics.all().into_iter().filter(|topic| pattern.matches(topic.name()));

@@ -22,9 +22,10 @@ use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Waker;
 
-/// A transaction is committed when it reaches this size in bytes, or the duration below. Each commit costs the cluster
-/// several writes.
+/// The size in bytes at which the mirror commits its current transaction. Transactions are large because each commit
+/// costs the cluster several writes.
 const MAX_TRANSACTION_BYTES: usize = 32 << 20;
+/// The age at which the mirror commits its current transaction, even if it is below the size limit.
 const MAX_TRANSACTION_DURATION: Duration = Duration::from_millis(500);
 
 /// Interval of the periodic tasks: finding new topics, deleting replicated records, and retrying blocked partitions.
@@ -33,7 +34,8 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which unchanged inbound checkpoints are committed again, because idle commits expire after a week.
 const RECOMMIT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Poll timeout when reading from the cluster, and the delay before resending a purged transaction.
+/// The poll timeout when reading from the cluster. It is also the delay before the mirror resends a transaction whose
+/// records librdkafka purged from its queue.
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Initial and maximum backoff before a new session after a failure.
@@ -49,11 +51,13 @@ pub struct Mirror {
     config: MirrorConfig,
     id: String,
     stats: Mutex<MirrorStats>,
-    /// Empty between runs, so that it does not keep deleted topics alive.
+    /// The mirror's position in each local partition. It is empty while the mirror is not running, so that it does not
+    /// keep deleted topics alive.
     backlog: Mutex<Backlog>,
     /// When records were last replicated, or else when the run started.
     last_progress: Mutex<Instant>,
-    /// Locked for the duration of a run, which prevents concurrent runs.
+    /// The records that the cluster has rejected. The mutex stays locked while the mirror runs, which prevents a second
+    /// thread from running the same mirror.
     running: Mutex<RejectionTracker>,
     stopped: AtomicBool,
     /// Wakes the thread that waits for records.
@@ -358,8 +362,8 @@ impl Mirror {
     /// connection to the cluster.
     fn refresh_topics(&self) -> ClusterResult<()> {
         if self.manages_retention() {
-            // Only log a failure: a topic may be deleted concurrently, and a full disk is freed only if the mirror
-            // continues.
+            // Only log a failure to disable retention. The topic may just have been deleted, or the disk may be full,
+            // in which case the mirror must keep running to free space.
             let held = retention::disable_retention(&self.engine, &self.config);
             held.unwrap_or_else(|error| tracing::warn!("the mirror could not suspend a topic's retention: {error}"));
         }

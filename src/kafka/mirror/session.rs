@@ -29,8 +29,8 @@ use crate::types::NO_TIMESTAMP;
 /// Poll timeout while waiting for the producer. It bounds how long a stop request goes unnoticed.
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A commit first polls with this short timeout, `MAX_FAST_POLLS` times, because any excess wait delays the next
-/// transaction. It then switches to `POLL_TIMEOUT`, because a cluster can be down for days.
+/// The poll timeout for the first `MAX_FAST_POLLS` polls of a transaction commit. It is short, because waiting too long
+/// delays the next transaction. Later polls use the longer `POLL_TIMEOUT`, because a cluster can be down for days.
 const FAST_POLL_TIMEOUT: Duration = Duration::from_millis(2);
 const MAX_FAST_POLLS: u32 = 250;
 
@@ -96,7 +96,8 @@ impl OutboundSession {
         let mut session = OutboundSession { producer, cluster, checkpoint_topic: name, sent: 0, timeout, began: None };
         session.producer.init_transactions(REQUEST_TIMEOUT).map_err(|error| {
             let operation =
-                "initialize transactions, which need at least transaction.state.log.replication.factor brokers";
+                "initialize transactions (the cluster needs at least transaction.state.log.replication.factor \
+                 brokers)";
             session.classify_error(
                 if error.rdkafka_error_code() == Some(RDKafkaErrorCode::OperationTimedOut) {
                     operation
@@ -331,8 +332,8 @@ impl OutboundSession {
             }
         }
         self.check_delivery_reports()?;
-        // `check_delivery_reports` ignores purged records while anything is in flight, and librdkafka's log events
-        // count as in flight too.
+        // Check for failed records once more. `check_delivery_reports` ignores records that librdkafka purged as long
+        // as its in-flight count is not zero, and that count also includes queued log events.
         if !self.producer.context().failed_records.lock().is_empty() {
             return Err(ClusterFailure::Rejected(Vec::new()));
         }

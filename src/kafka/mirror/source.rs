@@ -19,15 +19,16 @@ use crate::topic::{FetchOptions, Fetcher, Partition};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Waker;
 
-/// Maximum bytes per fetch. The next constant is the limit per partition.
+/// Maximum number of bytes that the mirror reads from all local partitions in one fetch.
 const MAX_FETCH_BYTES: usize = 8 << 20;
+/// Maximum number of bytes that the mirror reads from one local partition in one fetch.
 const MAX_PARTITION_FETCH_BYTES: usize = 2 << 20;
 
 /// How long a fetch waits for records before the mirror checks for new topics and for a stop request.
 pub(super) const MAX_FETCH_WAIT: Duration = Duration::from_millis(500);
 
-/// How far a timestamp may exceed the cluster's limit, in milliseconds, for the mirror to wait instead of
-/// dead-lettering the record.
+/// The longest time in milliseconds that the mirror waits for the cluster to accept a record with a future timestamp. A
+/// record that exceeds the cluster's limit by more is dead-lettered.
 const MAX_FUTURE_WAIT_MS: i64 = 24 * 3600 * 1000;
 
 /// The constraints that a target topic places on records.
@@ -97,8 +98,9 @@ impl SourcePartition {
             return Ok(None);
         }
         let text = format!(
-            "this is a copy of topic {target} on the same cluster, which would receive its own records again: \
-             exclude it from the mirror's topics, or give the target another name, for example with a prefix"
+            "this local topic is a copy of topic {target} on the same cluster, so replicating it would \
+             duplicate that topic's records: exclude it from the mirror's topics, or give the target another \
+             name, for example with a prefix"
         );
         Ok(Some(Error::illegal_state(text).in_partition(name)))
     }
@@ -183,7 +185,8 @@ impl MirrorSource {
             self.batch_bytes = self.batch_bytes.min(constraints.batch_bytes).max(1);
             if there < count {
                 let text = format!(
-                    "topic {target} has {there} partition{} on the cluster and {count} here: add partitions there",
+                    "topic {target} has {there} partition{} on the cluster, but the local topic has {count}: \
+                     add partitions on the cluster",
                     if there == 1 { "" } else { "s" }
                 );
                 return Err(ClusterFailure::Permanent(cluster_error(text, false)));
@@ -197,15 +200,16 @@ impl MirrorSource {
                     let age = timestamp_at(partition, part.sent).map(|time| engine.clock.now().saturating_sub(time));
                     if age.is_some_and(|age| constraints.retention_ms < age) {
                         tracing::warn!(
-                            "{name} has records older than retention.ms of {target}: the cluster will delete them soon"
+                            "{name} has records older than the retention.ms of the target topic {target}: the \
+                             cluster will delete them soon after they arrive"
                         );
                     }
                     if part.last_replicated.is_some() && cluster.watermarks(&target, name.partition())?.1 == 0 {
                         // Stop, because the mirror would otherwise delete local records that the cluster does not have.
                         let text = format!(
-                            "records of {name} were replicated, but topic {target} is empty on the cluster: \
-                             either they went to another topic, for example with another prefix, or the topic \
-                             was deleted. {}",
+                            "records of {name} were replicated earlier, but topic {target} is empty on the \
+                             cluster: either the mirror used a different target name (such as another prefix), \
+                             or the topic was deleted. {}",
                             backlog.advise_new_id()
                         );
                         return Err(ClusterFailure::Permanent(cluster_error(text, false)));
@@ -233,8 +237,8 @@ impl MirrorSource {
             || last.is_some_and(|last| fingerprint_at(partition, last.offset).is_some_and(|here| here != last));
         if has_diverged {
             let text = format!(
-                "the cluster has other records below offset {checkpoint} than the local log: the directory is an \
-                 older copy, or a power cut truncated the log. {}",
+                "the records that were replicated below offset {checkpoint} do not match the local log: the \
+                 data directory is an older copy, or a power cut truncated the log. {}",
                 backlog.advise_new_id()
             );
             return Err(Error::illegal_state(text).in_partition(partition.name()));
@@ -293,8 +297,8 @@ impl MirrorSource {
         let Some(part) = self.partitions.get_mut(&name) else { return };
         let start = part.partition.log_start().unwrap_or(0);
         if part.sent < start && matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) {
-            // Skip only if the open transaction has no records of this partition, because an abort would count the gap
-            // twice.
+            // Skip the deleted offsets only if the open transaction has no records of this partition. Otherwise an
+            // abort would rewind the position, and the deleted offsets would be counted as lost twice.
             if part.sent == part.replicated {
                 self.lost += (start - part.sent).unsigned_abs();
                 (part.sent, part.replicated) = (start, start);
@@ -410,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checkpoint_parses_with_and_without_fingerprint() {
+    fn mirror_checkpoint_parses_with_and_without_last_record_checksum() {
         assert_eq!(parse_checkpoint("12 10 00ff00ff"), (12, Some(RecordFingerprint { offset: 10, crc: 0x00ff_00ff })));
         assert_eq!(parse_checkpoint("12"), (12, None));
         assert_eq!(parse_checkpoint("x"), (0, None));

@@ -20,7 +20,8 @@ type FileStamp = Option<(Option<SystemTime>, u64, Permissions)>;
 pub(super) struct Reloadable<T> {
     files: Vec<PathBuf>,
     load: Box<LoadFn<T>>,
-    /// The files' stamps at the last load attempt, and at the last check for changes.
+    /// Two snapshots of the files' metadata, for detecting changes: one from the last load attempt, and one from the
+    /// last periodic check.
     stamps: Mutex<[Vec<FileStamp>; 2]>,
     value: ArcSwap<T>,
 }

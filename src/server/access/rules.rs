@@ -25,7 +25,7 @@ pub(in crate::server) enum Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Resource<'a> {
     Topic(&'a str),
-    /// At least one topic.
+    /// Any topic: the check passes if the operation is allowed on at least one topic.
     AnyTopic,
     Group(&'a str),
     TransactionalId(&'a str),
@@ -130,8 +130,9 @@ impl AclRules {
 
 impl AclRule {
     fn parse(line: &str) -> Result<Self, String> {
-        const SYNTAX_HELP: &str = "expected allow or deny, a principal, operations, and topic NAME, group NAME, transactional-id NAME \
-                            or cluster, as in: allow alice read,write topic orders-*";
+        const SYNTAX_HELP: &str = "invalid ACL rule: expected `allow` or `deny`, a principal, operations, and a \
+         resource (topic NAME, group NAME, transactional-id NAME or cluster), as in: allow alice read,write topic \
+         orders-*";
         let words = words(line).ok_or("unclosed quotation mark")?;
         let [verdict, principal, operations, kind, name @ ..] = &words[..] else { return Err(SYNTAX_HELP.into()) };
         if [verdict, operations, kind].iter().any(|word| word.has_star) {
@@ -158,7 +159,10 @@ impl AclRule {
         let operation = |word: &str| {
             possible.iter().copied().find(|operation| operation.name().eq_ignore_ascii_case(word)).ok_or_else(|| {
                 let names: Vec<_> = possible.iter().map(|operation| operation.name()).collect();
-                format!("{word:?} is not an operation on a {kind}: expected all, or some of {}", names.join(","))
+                format!(
+                    "{word:?} is not an operation on a {kind}: expected `all`, or one or more of {}",
+                    names.join(",")
+                )
             })
         };
         let operations = match operations.eq_ignore_ascii_case("all") {
@@ -183,7 +187,10 @@ impl NamePattern {
             ));
         }
         if text.ends_with('*') && !has_star {
-            return Err(format!("{text:?} would be taken literally: put the * after the closing quotation mark"));
+            return Err(format!(
+                "the * in {text:?} is inside the quotes, so it is not a wildcard: put the * after the closing \
+             quotation mark"
+            ));
         }
         if has_star && !is_quoted && text.ends_with('.') {
             tracing::warn!(

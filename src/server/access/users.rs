@@ -86,7 +86,10 @@ pub(in crate::server) struct Users(BTreeMap<String, BTreeMap<ScramHash, Credenti
 
 impl Users {
     pub(super) fn read(path: &Path) -> Result<Self> {
-        let expected = || "expected a line as written by `thalweg users add` or set_password".to_owned();
+        let expected = || {
+            "invalid line in the credentials file: expected a line as written by `thalweg users add` or set_password"
+                .to_owned()
+        };
         let mut users = Users::default();
         for (user, hash, credential) in
             files::read_lines(path, AllowedReaders::Owner, |line| parse(line).ok_or_else(expected))?

@@ -21,10 +21,12 @@ use crate::types::TopicPartition;
 /// The first `OffsetFetch` version that can name several groups.
 const MULTI_GROUP_VERSION: i16 = 8;
 
-/// Maximum bytes of group ids that one request may write. Each committed offset is a record that repeats the id.
+/// The limit on the group id's length multiplied by the number of offsets in one commit request. Each committed offset
+/// is stored as a record that repeats the group id.
 const MAX_REPEATED_ID_BYTES: usize = 4 << 20;
 
-/// Maximum bytes of offset metadata in a response that may be built concurrently with others.
+/// The limit in bytes on offset metadata for an `OffsetFetch` response to count as small. Small responses are built
+/// concurrently, and larger ones one at a time.
 const MAX_SMALL_METADATA_BYTES: usize = 1 << 20;
 
 /// Commits offsets, and responds once they are as durable as the broker's settings require.

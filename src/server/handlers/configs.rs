@@ -211,7 +211,10 @@ fn with_changes(client: &Client, current: &TopicConfig, changes: &[AlterableConf
     for change in changes {
         let name = change.name.as_str();
         if !seen.insert(name) {
-            return Err(ApiError::new(ErrorCode::InvalidRequest, format!("{name} is changed more than once")));
+            return Err(ApiError::new(
+                ErrorCode::InvalidRequest,
+                format!("the request changes the setting {name} more than once"),
+            ));
         }
         let former = settings.remove(name).unwrap_or_default();
         let value = match (change.config_operation, change.value.as_ref().map(KafkaString::as_str)) {
@@ -225,7 +228,12 @@ fn with_changes(client: &Client, current: &TopicConfig, changes: &[AlterableConf
                 list.extend(given.into_iter().filter(|_| operation == APPEND));
                 Some(list.join(","))
             }
-            _ => return Err(ApiError::new(ErrorCode::InvalidConfig, format!("{name} can only be set or deleted"))),
+            _ => {
+                return Err(ApiError::new(
+                    ErrorCode::InvalidConfig,
+                    format!("unsupported operation for the setting {name}: it can only be set or deleted"),
+                ));
+            }
         };
         settings.extend(value.map(|value| (name, value)));
     }

@@ -20,13 +20,13 @@ use crate::server::protocol::{
 };
 use crate::topic::encode_topic_id;
 
-/// The member epoch of a heartbeat that leaves the group. The next constant is the epoch of a static member that will
-/// rejoin.
+/// The member epoch that a member sends in a heartbeat to leave its group.
 const LEAVE_EPOCH: i32 = -1;
+/// The member epoch that a static member sends to leave its group temporarily, with the intent to rejoin.
 const STATIC_LEAVE_EPOCH: i32 = -2;
 
-/// A heartbeat from an existing member is accepted up to this size in bytes even if the memory for members is
-/// exhausted.
+/// The size in bytes up to which a heartbeat from an existing group member is always accepted, even if the server's
+/// memory budget for group member metadata is exhausted.
 const MAX_UNMETERED_HEARTBEAT_BYTES: usize = 1024;
 
 pub(super) fn consumer_group_heartbeat(

@@ -45,10 +45,14 @@ pub(super) fn alter(
             }
         };
         if changes.insert(name.as_str(), value).is_some() {
-            return Err(ApiError::new(ErrorCode::InvalidRequest, format!("{name} is changed more than once")));
+            return Err(ApiError::new(
+                ErrorCode::InvalidRequest,
+                format!("the request changes the setting {name} more than once"),
+            ));
         }
     }
-    // Otherwise a client that may configure a group could use dead letters to write to, or create, any topic.
+    // Require write (and, if needed, create) permission on the dead-letter topic. Otherwise a client that may configure
+    // a group could use dead letters to write to, or create, any topic.
     if let Some(topic) = changes.get(DEAD_LETTER_KEY).copied().flatten().filter(|topic| !topic.is_empty()) {
         client.authorize(Operation::Write, Resource::Topic(topic))?;
         if client.engine().topics.get(topic).is_err() {

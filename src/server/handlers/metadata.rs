@@ -110,7 +110,8 @@ fn should_auto_create(client: &Client, name: &str) -> bool {
         && client.engine().topics.get(name).is_err()
 }
 
-/// Looks up a topic, auto-creating it if that is allowed. Each creation uses up one element of `creations`.
+/// Looks up a topic, and auto-creates it if that is allowed. `creations` counts how many more topics the request may
+/// create: each creation consumes one element of the range.
 fn find_or_create(client: &Client, name: &str, creations: Option<&mut std::ops::Range<usize>>) -> TopicLookup {
     client.authorize(Operation::Describe, Resource::Topic(name))?;
     check_topic_name(name)?;

@@ -124,8 +124,8 @@ impl Request<'_> {
         self.header.decode(Bytes::copy_from_slice(self.body))
     }
 
-    /// Calls `decode`, which must return nothing larger than the request. A large request is decoded without stalling
-    /// other connections.
+    /// Calls `decode` on this request. A large request is decoded in a way that does not stall other connections. The
+    /// result of `decode` must not use more memory than the request itself.
     async fn decode_with<T>(&self, decode: impl FnOnce(&Self) -> T) -> T {
         match LARGE_REQUEST_BYTES < self.body.len() {
             true => self.client.node.work_queues.run_in_place(WorkQueue::Decoding, || decode(self)).await,

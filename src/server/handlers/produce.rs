@@ -138,7 +138,8 @@ async fn append_partition_batch(
                 .await
         }
     };
-    // Under other policies, a full directory is a retriable error. Clients then block by retrying.
+    // Only the `DropOldest` policy frees space here. Under the other policies, reaching `store.max.bytes` is a
+    // retriable error, so clients keep retrying until there is space.
     if engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest
         && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
     {

@@ -31,19 +31,21 @@ use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::wait::Waiter;
 
-/// The share session epochs of a session's first and last request.
+/// The share session epoch in the request that opens a session.
 const INITIAL_EPOCH: i32 = 0;
+/// The share session epoch in the request that closes a session.
 const FINAL_EPOCH: i32 = -1;
 
-/// Kafka's `ShareAcquireMode`.
+/// The value of Kafka's `ShareAcquireMode` that lets a fetch acquire whole batches.
 const BATCH_OPTIMIZED: i8 = 0;
 
 /// Maximum number of share sessions per connection. Kafka's clients use one.
 const MAX_SESSIONS_PER_CONNECTION: usize = 8;
 
-/// Maximum bytes and records per response; the last batch may exceed them. They bound memory, because small batches are
-/// copied into the response.
+/// Maximum bytes of batches per response, which the last batch may exceed. The limit bounds memory use, because small
+/// batches are copied into the response.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
+/// Maximum number of records per response, which the last batch may exceed.
 const MAX_RESPONSE_RECORDS: usize = 10_000;
 
 /// The fields of a `ShareFetch` or `ShareAcknowledge` request.
@@ -156,8 +158,8 @@ fn apply_acknowledgements(client: &Client, request: ShareRequest) -> Result<Pend
     let (mut parts, mut acks) = (BTreeMap::<_, SharePartitionResponse>::new(), Vec::new());
     for (key, acknowledgements) in request.named {
         let part = parts.entry(key).or_default();
-        // Add the partition to the session even if the ACLs currently deny it, because the member will not name it
-        // again.
+        // Add the partition to the share session even if the ACLs currently deny access. A client lists a partition
+        // only once per session, so it would otherwise never be fetched after access is granted.
         if request.fetch.is_some()
             && let Some(topic) = client.engine().topics.find_by_id(key.0)
             && let Ok(partition) = topic.partition(key.1)
@@ -206,7 +208,10 @@ fn find_session(client: &Client, request: &ShareRequest) -> Result<Arc<ShareSess
         ));
     }
     if request.named.values().any(|acknowledgements| !acknowledgements.is_empty()) {
-        return Err(ApiError::new(ErrorCode::InvalidRequest, "a new share session has no records to acknowledge"));
+        return Err(ApiError::new(
+            ErrorCode::InvalidRequest,
+            "the request that opens a share session must not contain acknowledgements",
+        ));
     }
     let (session, mut own) = (members.open_session(name), client.share_sessions.lock());
     own.retain(|session| session.is_open());
@@ -241,8 +246,8 @@ impl PendingShareRequest {
     async fn acquire(&mut self, client: &Arc<Client>) -> Result<Result<(), ApiError>, Disconnect> {
         let Some((demand, wait)) = self.fetch else { return Ok(Ok(())) };
         let deadline = Instant::now() + wait.min(client.node.config.get_connections_max_idle());
-        // A persistent error is repeated in every response. If it ended every wait, the member would poll in a busy
-        // loop.
+        // Only a new error ends the wait for records. An error that was already reported recurs in every response, so
+        // responding to it immediately would make the client poll in a busy loop.
         let already_reported = self.session.rejected();
         let may_wait = self.parts.iter().all(|(key, part)| {
             (part.fetch_error.error_code == 0 || already_reported.contains(key))

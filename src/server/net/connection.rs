@@ -95,15 +95,15 @@ impl<'m, S: Socket> Connection<'m, S> {
         }
     }
 
-    /// Returns whether to read from the socket now. A request that could not start yet anyway must not take shared
-    /// memory.
+    /// Returns whether to read from the socket now. Reading stops at a small buffer size while the next request has to
+    /// wait for earlier ones anyway, so that it takes no memory from the shared pool.
     fn should_read(&self) -> bool {
         let may_grow = self.in_flight.is_empty() || self.api == Api::Produce;
         self.frames.len() < UNMETERED_BYTES || may_grow && self.frames.has_partial_request()
     }
 
-    /// Returns when to close the connection if nothing arrives after `since`, and the reason to log. An idle timeout
-    /// has no reason.
+    /// Returns the time at which to close the connection if no data arrives after `since`, and the reason to log. The
+    /// reason is `None` for the ordinary idle timeout.
     fn deadline(&self, since: Instant) -> Option<(Instant, Option<&'static str>)> {
         let config = &self.client.node.config;
         if let Some(deadline) = self.authenticator.deadline() {
@@ -112,7 +112,8 @@ impl<'m, S: Socket> Connection<'m, S> {
             let reason = "the rest of a request did not arrive within socket.transfer.timeout.ms";
             Some((since + config.get_socket_transfer_timeout(), Some(reason)))
         } else {
-            // While the buffer is full, a disconnect cannot be detected, so the idle timeout applies too.
+            // While the server is not reading from the socket, it cannot detect a disconnect, so the idle timeout
+            // applies even if responses are pending.
             let is_idle = self.in_flight.is_empty() || !self.should_read();
             is_idle.then(|| (since + config.get_connections_max_idle(), None))
         }

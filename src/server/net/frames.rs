@@ -19,7 +19,8 @@ const SIZE_PREFIX_BYTES: usize = 4;
 /// Maximum size of any request other than `Produce`. Decoding can expand it fiftyfold.
 const MAX_NON_PRODUCE_REQUEST_BYTES: usize = 4 << 20;
 
-/// While shared memory is exhausted, a request that holds some of it must receive this many bytes within this time.
+/// The minimum transfer rate, as bytes per duration, for a request that holds memory from the shared pool while that
+/// pool is exhausted. A slower client is disconnected.
 const MIN_TRANSFER_RATE: (usize, Duration) = (16 << 10, Duration::from_secs(3));
 
 thread_local! {
@@ -35,7 +36,8 @@ pub(super) struct FrameReader<'m> {
     start: usize,
     memory: &'m RequestMemoryPool,
     reservation: MemoryReservation<'m>,
-    /// The length that a large request must reach next, and the deadline for that.
+    /// For the minimum transfer rate: the number of bytes of a large request that must have arrived, and the deadline
+    /// for that.
     progress_deadline: Option<(usize, Instant)>,
 }
 
@@ -111,7 +113,8 @@ impl<'m> FrameReader<'m> {
                 Ok(is_open) => return Ok(is_open),
                 Err(_) if self.memory.is_exhausted() => {
                     return Err(Disconnect::because(
-                        "a large request has stalled while other connections need its memory",
+                        "the client is sending a large request too slowly, while other connections are waiting \
+                         for request memory",
                     ));
                 }
                 Err(_) => self.progress_deadline = None,

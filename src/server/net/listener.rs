@@ -47,9 +47,11 @@ impl Listener {
                 }
                 let named = listeners.iter().position(|(own, _)| own.is_some() && *own == name);
                 let in_order = listeners.get(index).filter(|(own, _)| own.is_none() || name.is_none()).map(|_| index);
-                let listener_index = named
-                    .or(in_order)
-                    .ok_or_else(|| to_error("only addresses that correspond to an entry of listeners"))?;
+                let listener_index = named.or(in_order).ok_or_else(|| {
+                    to_error(
+                        "each advertised address to match an entry of the `listeners` setting, by name or by position",
+                    )
+                })?;
                 advertised[listener_index] = Some(address);
             }
         }
@@ -60,8 +62,8 @@ impl Listener {
         let has_tls = all.iter().any(|listener| listener.security.has_tls);
         let has_sasl = all.iter().any(|listener| listener.security.has_sasl);
         if (SecurityProtocol { has_tls, has_sasl }) != security(None, config)? {
-            let expected = "a listener with TLS if a certificate is set, and one with SASL if credentials are set; \
-                 otherwise they have no effect";
+            let expected = "at least one TLS listener when a certificate is configured, and at least one SASL \
+             listener when credentials are configured";
             return Err(invalid("listeners", config.get_listeners(), expected));
         }
         Ok(all)
@@ -135,8 +137,8 @@ fn security(name: Option<&str>, config: &ServerConfig) -> Result<SecurityProtoco
         "SASL_PLAINTEXT" => (false, true),
         "SASL_SSL" => (true, true),
         _ => {
-            let expected = "listener names that are PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, or that \
-             listener.security.protocol.map maps to one of these";
+            let expected = "each listener name to be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, or to be mapped to \
+             one of these by listener.security.protocol.map";
             return Err(invalid("listeners", config.get_listeners(), expected));
         }
     };

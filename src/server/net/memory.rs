@@ -10,8 +10,8 @@ pub(super) struct RequestMemoryPool {
     bytes: Semaphore,
     /// Lets one connection exceed the limit. Otherwise partial requests could hold all memory and deadlock.
     overdraft: Semaphore,
-    /// A separate budget of the same size for responses. They cannot wait for memory, so busy producers must not be
-    /// able to exhaust it.
+    /// A separate memory budget for responses, of the same size as the one for requests. A response cannot wait for
+    /// memory, so large produce requests must not be able to use up its budget.
     responses: Semaphore,
 }
 

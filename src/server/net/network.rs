@@ -70,7 +70,8 @@ impl ConnectionAcceptor {
                 static REJECTION_LOG: LogRateLimiter = LogRateLimiter::new();
                 if REJECTION_LOG.should_log() {
                     tracing::warn!(%peer, "connection rejected: reached max.connections, max.connections.per.ip, \
-                     max.connection.creation.rate or a third of `ulimit -n`");
+                     max.connection.creation.rate, or the connection limit of one third of the open-file limit \
+                     (`ulimit -n`)");
                 }
                 continue;
             };

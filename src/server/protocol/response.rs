@@ -25,7 +25,7 @@ type ResponseChunk = (Bytes, Option<FileRegion>);
 pub(in crate::server) struct Response {
     chunks: VecDeque<ResponseChunk>,
     len: usize,
-    /// The number of bytes that were log slices when the response was built.
+    /// How many bytes of the response refer to log data instead of a copy, counted when the response was built.
     borrowed: usize,
 }
 
@@ -39,7 +39,8 @@ impl Response {
         Ok(Response { borrowed: 0, ..builder.finish()? })
     }
 
-    /// Returns the heap memory that the unsent response uses. Log slices do not count if they `are_mapped`.
+    /// Returns the heap memory in bytes that the unsent response uses. If `are_mapped` is set, slices of log data are
+    /// memory-mapped and do not count.
     pub(in crate::server) fn heap_bytes(&self, are_mapped: bool) -> usize {
         if are_mapped { self.len - self.borrowed } else { self.len }
     }

@@ -32,18 +32,20 @@ pub(in crate::topic) struct ClockJumpDetector {
 #[derive(Clone, Debug)]
 pub(in crate::topic) struct ClockHistory {
     pub(in crate::topic) last: ClockReading,
-    /// The jumps that are in probation, oldest first.
+    /// The clock jumps that are not trusted yet because they happened less than a day of uptime ago, oldest first.
     pub(in crate::topic) jumps: Vec<ClockJump>,
-    /// The wall time after the latest forward jump, even if its probation has ended.
+    /// The wall time right after the latest forward jump, even if that jump is old enough to be trusted.
     pub(in crate::topic) last_forward: Option<Timestamp>,
 }
 
 /// The result of one comparison of the clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::topic) struct ClockState {
-    /// The time at which ages are measured. It is never later than the wall clock.
+    /// The current time as used by retention and expiry to compute ages. It excludes recent forward jumps of the clock,
+    /// and is never later than the wall clock.
     pub(in crate::topic) expiry_time: Timestamp,
-    /// The wall time of the latest jump in probation that [restarts offset retention](ClockJump::restarts_offset_retention).
+    /// The wall time of the latest clock jump that is not trusted yet and that [restarts the retention period of
+    /// committed offsets](ClockJump::restarts_offset_retention).
     pub(in crate::topic) offset_retention_restart: Option<Timestamp>,
 }
 
@@ -61,10 +63,10 @@ pub(in crate::topic) struct ClockJump {
     pub(in crate::topic) before: Timestamp,
     /// The wall time at which the jump was detected.
     pub(in crate::topic) at: Timestamp,
-    /// The uptime at which the probation ends and the new time is trusted.
+    /// The uptime from which the wall time after this jump is trusted for retention and expiry.
     pub(in crate::topic) trusted_at: Duration,
-    /// Whether the retention of committed offsets restarts. That holds for forward jumps, except for recurring pauses of the
-    /// machine: offsets would never expire if each of those restarted it.
+    /// Whether this jump restarts the retention period of committed offsets. A forward jump does, unless it looks like
+    /// a regular suspension of the machine. If every suspension restarted the period, offsets would never expire.
     pub(in crate::topic) restarts_offset_retention: bool,
 }
 
@@ -85,7 +87,9 @@ impl ClockHistory {
         let in_probation = self.jumps.len();
         self.jumps.retain(|jump| now.uptime < jump.trusted_at);
         if self.jumps.len() < in_probation {
-            tracing::info!("a day has passed since the wall clock jumped: that jump now counts as elapsed time");
+            tracing::info!(
+                "a day has passed since the wall clock jumped: time-based retention and expiry now trust the new time"
+            );
         }
         let passed = i64::try_from(now.uptime.saturating_sub(last.uptime).as_millis()).unwrap_or(i64::MAX);
         let before = last.wall.saturating_add(passed);
@@ -93,7 +97,10 @@ impl ClockHistory {
         if distance.unsigned_abs() <= CORRECTION_MAX_MS {
             return false;
         }
-        tracing::warn!(seconds = distance / 1000, "the wall clock has jumped: expiry by age is paused for a day");
+        tracing::warn!(
+            seconds = distance / 1000,
+            "the wall clock has jumped: time-based retention and expiry are paused for a day"
+        );
         let is_recurring = self.last_forward.is_some_and(|last| before.abs_diff(last) <= RECURRENCE_MS);
         let restarts_offset_retention = 0 < distance && !(is_recurring && distance <= PAUSE_MAX_MS);
         if 0 < distance {
@@ -122,8 +129,8 @@ impl ClockHistory {
         }
     }
 
-    /// Converts the ends of the probations to the uptime of a new boot. The remaining time can only be derived from the
-    /// wall clock.
+    /// Adapts the history to a new boot, in which uptime has restarted. Recomputes the uptime at which each clock jump
+    /// becomes trusted, from the wall time that has passed since that jump.
     pub(super) fn after_reboot(self, now: ClockReading) -> Self {
         let remaining = |jump: ClockJump| {
             let elapsed = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jump.at)).unwrap_or(0));
@@ -166,14 +173,16 @@ const PROBATION: Duration = Duration::from_secs(24 * 3600);
 /// to be accurate to the minute.
 const CORRECTION_MAX_MS: u64 = 60_000;
 
-/// The longest forward jump that can be a regular pause of the machine: a week.
+/// The longest forward clock jump, in milliseconds, that can be treated as a regular suspension of the machine: one
+/// week.
 const PAUSE_MAX_MS: i64 = 7 * 24 * 3_600_000;
 
-/// Forward jumps recur if they are at most this far apart: 30 days.
+/// Two forward clock jumps count as recurring, like regular suspensions of the machine, if they are at most this many
+/// milliseconds apart: 30 days.
 const RECURRENCE_MS: u64 = 30 * 24 * 3_600_000;
 
-/// Maximum number of jumps in probation. Further ones are merged into the newest, which delays expiry by at most
-/// another day.
+/// Maximum number of recent, not yet trusted clock jumps that are tracked separately. A further jump is merged with the
+/// newest one, which delays expiry by at most another day.
 const JUMPS_MAX: usize = 16;
 
 #[cfg(test)]
@@ -228,7 +237,7 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     #[test]
-    fn jump_is_trusted_after_a_day_of_uptime() {
+    fn new_wall_time_is_trusted_one_day_of_uptime_after_a_clock_jump() {
         let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         let watch = watch(dir.path(), &clock);
         clock.advance(100 * 24 * HOUR);
@@ -245,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn each_jump_gets_its_own_probation_and_small_corrections_get_none() {
+    fn each_clock_jump_is_detected_but_a_one_minute_correction_is_ignored() {
         let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         let watch = watch(dir.path(), &clock);
         clock.0.lock().0 += 60_000;
@@ -258,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn expiry_time_lags_recurring_jumps_by_one_to_two_days() {
+    fn retention_clock_stays_one_to_two_days_behind_when_machine_is_suspended_regularly() {
         for (awake, asleep) in [(16 * HOUR, 8 * HOUR), (HOUR / 2, HOUR / 10), (30 * HOUR, 60 * HOUR)] {
             let mut now = ClockReading { wall: 0, uptime: Duration::ZERO };
             let (mut tracked, mut history) = (ClockHistory::new(now), vec![now]);
@@ -285,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn jump_from_legacy_file_pauses_all_expiry() {
+    fn clock_jump_stored_in_older_file_format_pauses_all_time_based_expiry() {
         let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         clock.0.lock().0 = 5000;
         let body = "version=1\nboot=one\nwall-ms=5000\nuptime-ms=0\njumped-ms=5000\nbelieved-ms=86400000\n";
@@ -340,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn reboot_continues_a_probation_but_does_not_start_one() {
+    fn expiry_pause_after_clock_jump_survives_reboot_but_reboot_alone_starts_none() {
         for boot in ["two", ""] {
             let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
             watch(dir.path(), &clock);
@@ -367,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn probation_ends_across_reboots_after_clock_is_set_back() {
+    fn expiry_pause_after_clock_jump_ends_even_if_clock_is_set_back_during_reboot() {
         let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         clock.advance(1000 * 24 * HOUR);
         let ahead = 900 * 24 * HOUR as i64;

@@ -115,8 +115,8 @@ impl CompactionManager {
         });
         // An error caused by a concurrent deletion of the topic is not a failure.
         let cleaned = if partition.check_exists().is_err() { Ok(CleanerStats::default()) } else { cleaned };
-        // Take the larger value: the first may miss the most recently rolled segment, and a failed log no longer
-        // reports the second.
+        // After a failure, report the larger of the dirty byte counts from before and after the attempt. The earlier
+        // count may miss the most recently rolled segment, and the later one is unavailable if the log has failed.
         let dirty_bytes = if cleaned.is_err() { before.max(read_dirty_bytes()).unwrap_or(0) } else { 0 };
         self.record_outcome(partition.name(), dirty_bytes, &cleaned, clock.instant());
         cleaned

@@ -22,7 +22,8 @@ impl Topics {
         &self.layout.usage
     }
 
-    /// Returns the space that is reserved for use on a full disk.
+    /// Returns the disk space reserve: preallocated files that are released so that space can still be freed on a full
+    /// disk.
     pub(crate) fn reserve(&self) -> &Reserve {
         &self.layout.reserve
     }
@@ -49,7 +50,8 @@ impl Topics {
         }
     }
 
-    /// Shrinks the reserve's workspace to what the largest queue still needs.
+    /// Shrinks the part of the disk space reserve that is set aside for job queues to the size that the largest queue
+    /// still needs.
     pub(crate) fn shrink_workspace(&self) {
         let needed =
             self.queue_partitions().iter().filter_map(|partition| partition.log().ok()).map(Log::workspace).max();
@@ -95,7 +97,7 @@ impl Topics {
     }
 }
 
-/// One run of evicting the oldest segments.
+/// The state of one eviction pass, which deletes the oldest segments across partitions to free space.
 struct Eviction<'a> {
     usage: &'a DiskUsage,
     partitions: Vec<Arc<Partition>>,

@@ -102,7 +102,8 @@ impl Flusher {
         let begin = |due: &FlushRequest| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.flush)?));
         let targets: Vec<_> = due.iter().filter_map(begin).collect();
         let synced = self.sync_thread.panics.catch("a sync", || self.sync_thread.sync_to(&targets));
-        // After a panic, the logs involved are already failed. Each of the others checks its own state in `end_flush`.
+        // If the combined sync panicked, the logs that it was syncing are already marked as failed. Continue with all
+        // partitions, because `end_flush` checks each log's own state.
         let synced = synced.unwrap_or_else(|| targets.iter().map(|(partition, _)| partition.log().map(drop)).collect());
         for ((partition, _), synced) in targets.iter().zip(synced) {
             if self.sync_thread.panics.catch("the completion of a flush", || partition.end_flush(synced)).is_none() {

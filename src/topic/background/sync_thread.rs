@@ -11,8 +11,8 @@ use crate::wait::PanicCounter;
 /// Maximum number of partitions that are synced together.
 const COMBINED_SYNC_MAX: usize = 64;
 
-/// The work queue of the thread that syncs on behalf of waiting callers. While commit groups follow each other without
-/// a pause, this thread stays the sync leader, so no caller has to be woken between two syncs.
+/// The work queue of the thread that runs fsyncs on behalf of waiting callers. Under sustained load, this thread runs
+/// one group commit after another, so no caller has to be woken just to start the next fsync.
 #[derive(Debug)]
 pub(crate) struct SyncThread {
     state: Mutex<SyncThreadState>,
@@ -37,8 +37,8 @@ impl SyncThread {
         SyncThread { state: Mutex::default(), changed: Condvar::new(), combined_max, panics: PanicCounter::default() }
     }
 
-    /// Asks the thread to lead the next sync for the commit group that waits in `partition`. Returns false if the
-    /// thread is not running.
+    /// Asks the sync thread to run the next fsync of `partition` for the callers that are waiting for it. Returns false
+    /// if the thread is not running.
     pub(in crate::topic) fn request(&self, partition: &Arc<Partition>) -> bool {
         let mut state = self.state.lock();
         if state.is_running {
@@ -58,7 +58,10 @@ impl SyncThread {
     pub(crate) fn run(&self, disk: &dyn Disk) {
         self.panics.catch("the selection of a sync method", || {
             if let Some((method, Some(error))) = disk.sync_method() {
-                tracing::warn!("io_uring is unavailable, so files are synced together with {method}: {error}");
+                tracing::warn!(
+                    "io_uring is unavailable, so the broker falls back to {method} to sync several files at once: \
+                 {error}"
+                );
             }
         });
         let mut state = self.state.lock();
@@ -102,7 +105,7 @@ impl SyncThread {
             let unsynced: Vec<_> = unsynced.map(|(partition, _)| Arc::clone(partition)).collect();
             self.sync_combined(&unsynced, Log::try_lead_sync, |partition, synced| _ = after(partition, synced)); // the loop below reports errors from the logs
         }
-        // Wait for the partitions where another thread was the sync leader, and collect the errors of the others.
+        // Wait for the partitions that another thread was already syncing, and collect the result of every partition.
         targets.iter().map(|(partition, target)| partition.sync_to_then(*target, &after)).collect()
     }
 

@@ -71,10 +71,13 @@ impl DirectoryLayout {
         let dirs = || existing.iter().map(|number| self.partition_dir(&TopicPartition::new(name, *number)));
         let lacking = |file| dirs().filter(|dir| self.disk.entry(&dir.join(file)).is_err()).count();
         let matches_creation = if is_created_before_its_file(name) {
-            // Earlier attempts that failed at the topic file have left complete directories. Kafka's have no checkpoint.
+            // At most one directory may lack its checkpoint: the one whose creation was interrupted. Earlier attempts
+            // that failed only when writing the topic file left complete directories. Directories written by Kafka have
+            // no checkpoint.
             lacking(CHECKPOINT_FILE) <= 1
         } else {
-            // Earlier releases also created dead-letter topics in this order. A finished topic has a copy of its file.
+            // Earlier releases also created the partition of a dead-letter topic before its topic file. If that
+            // creation had finished, the partition would contain the redundant copy of the topic file.
             name.starts_with("dlq.") && existing == [0] && lacking(TOPIC_COPY) == 1
         };
         matches_creation && dirs().all(|dir| self.is_leftover(&dir, None).unwrap_or(false))

@@ -53,9 +53,16 @@ impl KafkaCheckpoints {
             })
         };
         KafkaCheckpoints {
-            log_start: load(LOG_START, "logs start at their first segment, so deleted records may reappear"),
-            recovery_point: load(RECOVERY_POINT, "each log ends at its last intact batch"),
-            cleaner: load(CLEANER, "compaction restarts from the log start"),
+            log_start: load(
+                LOG_START,
+                "without Kafka's log start offsets, each imported log starts at its first segment, so deleted \
+             records may reappear",
+            ),
+            recovery_point: load(
+                RECOVERY_POINT,
+                "without Kafka's recovery points, each imported log ends at its last intact batch",
+            ),
+            cleaner: load(CLEANER, "without Kafka's cleaner offsets, compaction restarts from the log start"),
         }
     }
 
@@ -83,9 +90,12 @@ fn parse(text: &str) -> Result<PartitionOffsets, String> {
     match lines.next() {
         None => return Ok(PartitionOffsets::new()),
         Some("0") => {}
-        Some(_) => return Err("the version is not 0".to_owned()),
+        Some(_) => return Err("the checkpoint file has an unsupported version: expected version 0".to_owned()),
     }
-    let count: usize = lines.next().and_then(|line| line.parse().ok()).ok_or("the number of entries is missing")?;
+    let count: usize = lines
+        .next()
+        .and_then(|line| line.parse().ok())
+        .ok_or("the number of entries is missing from the checkpoint file")?;
     let entry = |line: &str| {
         let mut fields = line.split(' ');
         let (topic, partition, offset) = (fields.next()?, fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);

@@ -64,13 +64,16 @@ impl DirectoryLayout {
         if TopicFile::unsupported_version(&text).is_none()
             && let Some(file) = read_topic_copy(&*self.disk, &self.dir, name)
         {
-            return Ok((file, Some(DamagedFile::new(path, format!("{reason}: its redundant copy is used instead")))));
+            return Ok((
+                file,
+                Some(DamagedFile::new(path, format!("{reason}: the redundant copy of the topic file is used instead"))),
+            ));
         }
         Err(Error::storage(format!("the settings of topic {name} cannot be read: {reason}")).at_file(&path))
     }
 
-    /// Returns the redundant copy if both it and `partition.metadata` have a different topic id than `file`. The topic
-    /// file was then replaced from outside.
+    /// Detects a topic file that was replaced from outside the broker. Returns the topic file's redundant copy if both
+    /// that copy and `partition.metadata` have a different topic id than `file`.
     pub(super) fn contradicting_copy(&self, name: &str, file: &TopicFile) -> Option<TopicFile> {
         let path = topic_copy_path(&self.dir, name, file)?;
         let copy = TopicFile::from_text(&self.read_text(&path).ok()?).ok().filter(|copy| copy.id != file.id)?;
@@ -297,8 +300,8 @@ impl DirectoryLayout {
         Ok(cleared)
     }
 
-    /// Adds to `strays` the numbers of directories that directly and consecutively follow the topic's last partition.
-    /// They may have been added from outside since the open.
+    /// Looks for directories numbered consecutively after the topic's last partition, and adds their numbers to
+    /// `strays`. Such directories may have been copied in since the broker was opened.
     pub(in crate::topic) fn find_strays(&self, name: &str, file: &TopicFile, strays: &mut BTreeSet<i32>) -> Result<()> {
         for number in file.partitions.. {
             if self.find_dir(name, number)?.is_none() {
@@ -309,8 +312,8 @@ impl DirectoryLayout {
         Ok(())
     }
 
-    /// Returns the names of the `strays` beyond the topic's partition count that contain a log and are not leftovers of
-    /// adding partitions.
+    /// Returns the names of the directories in `strays` that lie beyond the topic's partition count and contain a log.
+    /// Directories left by an interrupted attempt to add partitions are excluded.
     pub(in crate::topic) fn foreign_logs(
         &self,
         name: &str,
@@ -349,7 +352,7 @@ impl DirectoryLayout {
         Arc::new(self.new_partition(name, id, log))
     }
 
-    /// Creates an empty in-memory partition whose directory is not materialized yet.
+    /// Creates an empty in-memory partition that has no directory yet. The directory is created on first use.
     pub(in crate::topic) fn unmaterialized_partition(&self, name: &TopicPartition, file: &TopicFile) -> Arc<Partition> {
         let log = Log::without_files(self.log_context(name, &file.config));
         Arc::new(self.new_partition(name, file.id, Ok(log)).unmaterialized())

@@ -95,8 +95,8 @@ impl<'a> TopicLoader<'a> {
     fn handle_retired_directories(&mut self, entries: &[DiskEntry]) {
         for DiskEntry { name, .. } in entries.iter().filter(|entry| entry.is_dir) {
             if self.is_only_copy(name, entries) {
-                let what = "the directory is marked as deleted, but its topic still exists and has no other copy of the \
-                 partition, so it was kept; rename it to the partition's directory to restore the records";
+                let what = "this directory is marked as deleted, but it holds the only copy of a partition of an \
+                 existing topic, so it was kept; to restore the records, rename it to <topic>-<partition>";
                 self.report.damaged_files.push(DamagedFile::new(self.layout.dir.join(name), what));
                 self.report.ignored.push(name.clone());
             } else if is_deleted_dir(name) && self.layout.disk.remove_dir(&self.layout.dir.join(name)).is_ok() {
@@ -155,7 +155,7 @@ impl<'a> TopicLoader<'a> {
         if damaged.is_none()
             && let Some(own) = self.layout.contradicting_copy(name, &file)
         {
-            let what = "the file belongs to a different topic: restored from its redundant copy";
+            let what = "the topic file belongs to a different topic, so it was restored from its redundant copy";
             damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
             file = own;
         }
@@ -189,7 +189,8 @@ impl<'a> TopicLoader<'a> {
             TopicState::Creating => {
                 let numbers = existing.iter().filter(|number| **number < file.partitions);
                 let names = numbers.map(|number| TopicPartition::new(name, *number).to_string());
-                // A failed rollback does not reserve the name, because another creation can replace the leftovers.
+                // The topic name can be reused even if the rollback fails, because a later creation replaces the files
+                // that remain.
                 match self.layout.roll_back_creation(name, &file) {
                     Ok(()) => self.report.removed.extend(names),
                     Err(error) => self.report.failed.push(error),
@@ -222,9 +223,9 @@ impl<'a> TopicLoader<'a> {
         Topic::new(name, file.id, file.config.clone(), partitions)
     }
 
-    /// Returns whether the directory of an unmaterialized partition contains a log that was added from outside, which
-    /// is then used. Leftovers of an interrupted materialization are removed. Any other content stays, and makes
-    /// materialization fail.
+    /// Checks the directory of an on-demand partition that the topic file does not list as created. Returns `true` if
+    /// it contains a log that was copied in from outside, which is then used. Removes the files of an interrupted
+    /// creation. Any other content is left in place, and makes creating the partition fail later.
     fn has_external_log(&mut self, partition: &TopicPartition) -> bool {
         let dir = self.layout.partition_dir(partition);
         if self.layout.is_leftover(&dir, None).unwrap_or(false) {
@@ -246,13 +247,15 @@ impl<'a> TopicLoader<'a> {
         let path = self.layout.partition_dir(partition).join(PARTITION_METADATA);
         let Ok(text) = self.layout.read_text(&path) else { return };
         if id_in_partition_metadata(&text) != Some(id) {
-            // Update the checkpoint first. Once the old id is overwritten, a checkpoint with that id would count as
-            // another partition's.
+            // Update the topic id in the log's checkpoint first. Once `partition.metadata` has the new id, a checkpoint
+            // with the old id would appear to belong to another partition.
             let (disk, dir) = (&*self.layout.disk, self.layout.partition_dir(partition));
             if Checkpoint::reassign(disk, &dir, &encode_topic_id(id)).is_ok() {
                 let _ = write_copy(disk, &path, partition_metadata(id).as_bytes()); // on failure, the next open retries
             }
-            self.report.damaged_files.push(DamagedFile::new(path, "the file does not have the topic's id: rewritten"));
+            self.report
+                .damaged_files
+                .push(DamagedFile::new(path, "partition.metadata did not contain the topic's id, so it was rewritten"));
         }
     }
 
@@ -351,8 +354,8 @@ impl<'a> TopicLoader<'a> {
     fn import_topic(&mut self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<Topic> {
         let topic = self.open_topic(name, file, existing, TopicOrigin::Imported);
         for number in existing {
-            // Fail if an empty partition could not be initialized. With a topic file, it would look as if its segments
-            // were lost.
+            // Abort the import if an empty partition could not be initialized. Once the topic file is written, a
+            // partition without segments would be reported as data loss.
             let partition = TopicPartition::new(name, *number);
             if !self.has_segment(&partition)? {
                 topic.partition(*number)?.log()?;

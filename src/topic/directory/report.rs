@@ -77,7 +77,11 @@ impl fmt::Display for RecoveryReport {
                 write!(f, "\n  {}: {cut}", partition.partition)?;
             }
             if let Some((from, to)) = partition.moved_start {
-                write!(f, "\n  {}: the segments from {from} to {to} are missing; log start {to}", partition.partition)?;
+                write!(
+                    f,
+                    "\n  {}: the segments from {from} to {to} are missing, so the log now starts at offset {to}",
+                    partition.partition
+                )?;
             }
             if let Some(damage) = &partition.damage {
                 write!(f, "\n  read-only: {damage}")?;
@@ -85,7 +89,7 @@ impl fmt::Display for RecoveryReport {
             if partition.leftovers > 0 {
                 write!(
                     f,
-                    "\n  {}: {} files of an interrupted segment replacement",
+                    "\n  {}: found {} files of an interrupted segment replacement",
                     partition.partition, partition.leftovers
                 )?;
             }

@@ -53,14 +53,14 @@ pub(crate) enum TopicState {
 }
 
 impl TopicFile {
-    /// Returns whether the partition is in range and materialized. If so, a missing directory means that its records
-    /// are lost.
+    /// Returns whether `partition` exists in this topic and its directory has been created. If so, a missing directory
+    /// means that its records are lost.
     pub(crate) fn is_materialized(&self, partition: i32) -> bool {
         (0..self.partitions).contains(&partition)
             && self.materialized.as_ref().is_none_or(|materialized| materialized.contains(&partition))
     }
 
-    /// Returns this file with `partition` added to the materialized partitions.
+    /// Returns this topic file with `partition` added to the list of partitions whose directory has been created.
     pub(in crate::topic) fn with_materialized(mut self, partition: i32) -> Self {
         if let Some(materialized) = &mut self.materialized {
             materialized.insert(partition);
@@ -101,14 +101,19 @@ impl TopicFile {
         let value = |key: &str| properties.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         match value("version") {
             Some("1") => {}
-            version => return Err(format!("version {} is not supported by this release", version.unwrap_or("(none)"))),
+            version => {
+                return Err(format!(
+                    "topic file version {} is not supported by this release",
+                    version.unwrap_or("(none)")
+                ));
+            }
         }
         let settings = properties.iter().copied().filter(|(key, _)| !OWN_KEYS.contains(key));
         let state = match value("state") {
             None => TopicState::Live,
             Some("creating") => TopicState::Creating,
             Some("deleting") => TopicState::Deleting,
-            Some(state) => return Err(format!("state {state} is not supported by this release")),
+            Some(state) => return Err(format!("topic state {state} is not supported by this release")),
         };
         let partitions = value("partitions")
             .and_then(|count| count.parse().ok())
@@ -146,7 +151,7 @@ fn verified_body(text: &str) -> Result<&str, String> {
     Ok(body)
 }
 
-/// The prefix of the line that lists the materialized partitions.
+/// The prefix of the line in a topic file that lists the partitions whose directory has been created.
 const MATERIALIZED_PREFIX: &str = "made:";
 
 const OWN_KEYS: [&str; 4] = ["version", "state", "topic.id", "partitions"];
@@ -206,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn materialized_partition_list_round_trips_and_is_validated() {
+    fn list_of_created_partitions_round_trips_and_invalid_numbers_are_rejected() {
         let mut file = TopicFile { materialized: Some(BTreeSet::new()), ..sample() };
         for number in [3, 0, 3, 2] {
             assert!(!file.is_materialized(1));

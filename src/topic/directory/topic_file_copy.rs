@@ -1,4 +1,4 @@
-//! The redundant copy of a topic file, which is stored in the topic's first materialized partition.
+//! The redundant copy of a topic file, which is stored in the topic's lowest-numbered partition directory.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use crate::topic::topic_name::{SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, is_internal,
 use crate::topic::topics::MAX_PARTITIONS;
 use crate::types::TopicPartition;
 
-/// Returns the path of the redundant copy of `file`, or `None` if no partition is materialized.
+/// Returns the path of the redundant copy of the topic file `file`, or `None` if no partition of the topic has a
+/// directory yet.
 pub(crate) fn topic_copy_path(directory: &Path, topic: &str, file: &TopicFile) -> Option<PathBuf> {
     let first = (0..file.partitions).find(|number| file.is_materialized(*number))?;
     Some(copy_path_in_partition(directory, topic, first))

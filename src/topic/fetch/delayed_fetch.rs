@@ -78,7 +78,8 @@ impl FetchPass {
                 let len = fetched.len();
                 self.at_least_one &= len == 0;
                 self.remaining = self.remaining.saturating_sub(len);
-                // Count the whole limit if the read stopped at it, because waiting would not make the result larger.
+                // If the read stopped at the size limit, count the full limit toward `min_bytes`, because waiting would
+                // not make the result larger.
                 let counted = if fetched.stop() == FetchStop::Budget { len.max(limit) } else { len };
                 self.missing = self.missing.saturating_sub(counted);
                 self.is_final |= fetched.stop() == FetchStop::Damage;
@@ -127,8 +128,8 @@ impl<P: Borrow<Partition>> DelayedFetch<P> {
                 None => waiters.add_without_target(waiter),
             }
         }
-        // Report bytes that arrived since the read as an append would. Comparing them with `missing` is not enough,
-        // because they must add up with later appends to other partitions.
+        // Bytes may have arrived between the read and the registration. Report them to the waiter as an append would,
+        // so that they add up with later appends to other partitions toward `missing`.
         waits.iter().for_each(PartitionWait::report_visible_end);
         if waits.iter().any(PartitionWait::must_complete) {
             waiter.wake();
@@ -155,8 +156,8 @@ impl<P: Borrow<Partition>> Drop for DelayedFetch<P> {
 struct PartitionWait<P> {
     partition: P,
     offset: Offset,
-    /// The byte position after the data already read, from which new bytes count. `None` if new data would not be
-    /// returned.
+    /// The byte position in the log after the data already read. Bytes beyond it count toward `min_bytes`. It is `None`
+    /// if the fetch would not return new data from this partition.
     from: Option<i64>,
     /// Whether the read stopped at an open transaction.
     is_blocked_by_transaction: bool,
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_appended_before_registration_count_toward_min_bytes() {
+    fn bytes_appended_between_read_and_wait_count_toward_min_bytes() {
         let (_dir, _broker, partitions) = partitions();
         let pass = partitions.each_ref().map(|partition| partition.fetch(0, &FetchOptions::new()).unwrap());
         append(&partitions[0]);
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn fetch_is_woken_by_failure_of_a_partition_at_its_size_limit() {
+    fn waiting_fetch_is_woken_when_a_partition_fails_after_filling_max_partition_bytes() {
         let (_dir, _broker, partitions) = partitions();
         let [full, empty] = &partitions;
         append(full);

@@ -52,7 +52,7 @@ fn poll(future: &mut FetchFuture) -> Poll<crate::error::Result<crate::log::Fetch
 
 /// The removal of the files fails after the log start has durably moved and the segments have left the log.
 #[test]
-fn fetch_below_new_log_start_is_woken_when_file_removal_fails() {
+fn waiting_fetch_is_woken_when_log_start_passes_it_even_if_file_removal_fails() {
     let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
     *faults.next_remove.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
@@ -63,7 +63,7 @@ fn fetch_below_new_log_start_is_woken_when_file_removal_fails() {
 
 /// A failed checkpoint write fails the log, so no more records can arrive.
 #[test]
-fn fetch_is_woken_when_retention_fails_the_log() {
+fn waiting_fetch_is_woken_when_a_retention_error_marks_the_log_failed() {
     let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
     *faults.next_rename.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
@@ -72,7 +72,7 @@ fn fetch_is_woken_when_retention_fails_the_log() {
 }
 
 #[test]
-fn fetch_is_woken_when_periodic_checkpoint_fails_the_log() {
+fn waiting_fetch_is_woken_when_a_checkpoint_error_marks_the_log_failed() {
     let (_dir, broker, faults, partition, mut future) = pending_fetch(1 << 30);
     for _ in 0..40 {
         append(&partition, 1_000_000);

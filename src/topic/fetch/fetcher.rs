@@ -242,7 +242,8 @@ impl Future for FetcherFuture<'_> {
                 return Poll::Ready(fetcher.finish_fetch(results));
             };
             let parked = fetcher.park(&results, missing);
-            // An async wait needs notifications from every partition, so one read-only partition makes it fail.
+            // An async wait relies on every partition notifying it of appends. A partition of a read-only broker sends
+            // no notifications, so the wait fails if there is one.
             let read_only_index =
                 fetcher.partitions.iter().position(|entry| entry.partition.fetch_limits().deadlines.is_none());
             let read_only_index = read_only_index.unwrap_or(0);

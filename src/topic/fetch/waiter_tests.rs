@@ -45,7 +45,7 @@ fn waiter_counts(partitions: &[Arc<Partition>]) -> Vec<usize> {
 
 /// Covers cancellation, timeout, new data and shutdown.
 #[test]
-fn finished_fetch_is_unregistered() {
+fn finished_fetch_is_removed_from_the_waiter_list() {
     let (_dir, broker, partitions) = with_partitions(1);
     let partition = &partitions[0];
     let mut dropped = partition.fetch_async(0, &wait_forever());
@@ -71,7 +71,7 @@ fn finished_fetch_is_unregistered() {
 
 /// Registering would take the waiter list's lock, which a fetch with enough data must not need.
 #[test]
-fn fetch_with_enough_data_never_registers() {
+fn fetch_with_enough_data_never_registers_a_waiter() {
     let (_dir, _broker, partitions) = with_partitions(2);
     partitions.iter().for_each(append);
     let options = wait_forever().min_bytes(1);
@@ -89,7 +89,7 @@ fn fetch_with_enough_data_never_registers() {
 }
 
 #[test]
-fn multi_partition_fetch_is_registered_everywhere_until_it_finishes() {
+fn waiting_fetch_is_registered_with_all_its_partitions_until_it_finishes() {
     let (_dir, _broker, partitions) = with_partitions(3);
     let mut fetcher = Fetcher::new(wait_forever());
     for partition in &partitions {
@@ -117,7 +117,7 @@ type PartitionEvent = fn(&Arc<Partition>);
 
 /// The check after registration must detect an event that happened after the read.
 #[test]
-fn event_before_registration_wakes_immediately() {
+fn append_or_close_between_read_and_wait_wakes_the_fetch_immediately() {
     let (_dir, _broker, partitions) = with_partitions(2);
     let limits = partitions[0].fetch_limits();
     let now = Some(partitions[0].clock().instant());
@@ -139,7 +139,7 @@ fn event_before_registration_wakes_immediately() {
 
 /// If one read fails while a fetch starts to wait, the fetch must either fail or wait only for the missing bytes.
 #[test]
-fn read_error_during_registration_does_not_extend_the_wait() {
+fn read_error_while_fetch_starts_waiting_does_not_extend_the_wait() {
     use crate::broker::BackgroundMode;
     use crate::clock::SystemClock;
     use crate::config::BrokerConfig;

@@ -104,8 +104,8 @@ impl InternalTopic {
         self.topics.get_or_create_on_demand(self.name, partitions, first, self.config.clone())
     }
 
-    /// Gives an existing topic the configuration of this definition. It may have been created by Kafka, by another version, or by
-    /// a repair.
+    /// Replaces the settings of the existing internal topic with the ones defined here. They can differ if the topic
+    /// was created by Kafka, by another release, or by a repair.
     pub(crate) fn apply_config(&self) {
         self.apply_other_config(&self.config);
     }

@@ -104,15 +104,16 @@ impl Topics {
         }
         let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
         let create_partition = || self.layout.materialize_partition(partition.name(), &file);
-        // Internal state may use half of the reserve, and the rest stays for freeing space. Application records may use
-        // none.
+        // On a full disk, a topic with broker state may use half of the disk space reserve. The other half is needed
+        // for operations that free space. Topics with application records may not use the reserve.
         let created = if stores_broker_state(name) {
             self.layout.reserve.with_half(create_partition, is_full)
         } else {
             create_partition()
         };
         created.map_err(|error| {
-            // The partial directory uses space and inodes, and the next attempt starts from scratch.
+            // Remove the partly created directory: it uses space and inodes, and the next attempt starts from scratch
+            // anyway.
             let _ = self.layout.disk.remove_dir(&self.layout.partition_dir(partition.name()));
             self.retriable_creation_error(partition, error)
         })?;

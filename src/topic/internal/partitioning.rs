@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn group_partitions_match_kafka() {
+    fn group_ids_hash_to_the_same_offsets_partitions_as_in_kafka() {
         // Each row is a group id, its hash, and its partition out of 50.
         for (group, hash, partition) in [
             ("group", 98629247, 47),

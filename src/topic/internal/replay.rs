@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn replay_overtaken_by_log_start_continues_to_new_high_watermark() {
+    fn replay_continues_to_new_high_watermark_when_unread_records_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, partition) = partition_with_three_records(dir.path());
         let on_record = |offset| {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_record_stops_replay_unless_state_skips_it() {
+    fn malformed_record_stops_replay_unless_corruption_handler_skips_it() {
         let dir = tempfile::tempdir().unwrap();
         let (_broker, partition) = partition_with_three_records(dir.path());
         for (skips_corruption, events) in [(false, "0 corrupt"), (true, "0 corrupt 2")] {

@@ -123,7 +123,7 @@ impl Partition {
     fn log_for_batch(&self, size: usize) -> Result<&Log> {
         if is_internal(self.name().topic()) {
             let (topic, reason) =
-                (self.name().topic().to_owned(), "it is an internal topic, which only the broker can write to");
+                (self.name().topic().to_owned(), "the topic is an internal topic, which only the broker can write to");
             return Err(Error::new(ErrorKind::InvalidTopic { topic, reason }));
         }
         let log = self.log()?;

@@ -22,11 +22,14 @@ pub(super) struct FlushState {
     requested_sync_end: AtomicI64,
     /// Whether a segment was rolled and is not sealed yet.
     seal_pending: AtomicBool,
-    /// Open batches with waiting callers, which the sync leader writes before the next sync.
+    /// Producer batches that are still accepting records and whose callers are waiting. The thread that runs the next
+    /// sync writes them just before it.
     to_write: Mutex<Vec<Weak<dyn OpenBatches>>>,
-    /// Batches that the sync leader has written. Their waiters are notified after it has released its leadership.
+    /// Batches that the syncing thread has written. That thread notifies their waiters after it has released its sync
+    /// leadership.
     to_notify: Mutex<Vec<Arc<dyn OpenBatches>>>,
-    /// Whether `to_notify` has entries. It is written under that lock. A stale value is equivalent to an earlier read.
+    /// Whether `to_notify` has entries. This flag is written under the lock of `to_notify`. Reading a stale value is
+    /// equivalent to having read the flag slightly earlier.
     has_notifications: AtomicBool,
 }
 

@@ -53,8 +53,8 @@ impl Partition {
         }
         Some(match (log.config().get_durability(), flush) {
             (Durability::Os, _) => self.flush_state.requested_sync_end(),
-            // Another thread has synced the requested records. Newer ones get their own delay, in which their senders
-            // may sync them.
+            // Another thread has already synced the records that this flush was scheduled for. Newer records get a full
+            // delay of their own, during which their producers may sync them.
             (Durability::Fsync, FlushUrgency::Later) if self.flush_state.unawaited_end() <= log.durable() => {
                 log.durable()
             }
@@ -80,7 +80,8 @@ impl Partition {
             if self.requires_fsync(Durability::Os).is_ok_and(|is_required| is_required) && log.durable() < log.log_end()
             {
                 match synced {
-                    // Appends that found a request pending have not scheduled their own.
+                    // Schedule a sync for records appended during this flush. Their appends saw a flush request
+                    // pending, so they did not schedule one.
                     Ok(()) => self.schedule_unawaited_sync(log.log_end()),
                     Err(_) => self.request_flush(FlushUrgency::Now, RETRY_AFTER),
                 }

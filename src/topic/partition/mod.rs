@@ -62,11 +62,12 @@ pub struct Partition {
     flusher: Arc<Flusher>,
     clock: Arc<dyn Clock>,
     flush_state: FlushState,
-    /// Whether the partition's directory exists. It is set once, after the topic file lists the partition. Until then,
-    /// the log is empty and gets no appends. A stale `false` only makes the reader take a lock and check again.
+    /// Whether the partition's directory exists. The flag is set once, after the topic file lists the partition. Until
+    /// then, the log is empty and gets no appends. A thread that reads a stale `false` only takes a lock and checks
+    /// again.
     materialized: AtomicBool,
-    /// The version of the topic map that first included this partition. It is 0 if the partition existed at open, and
-    /// [`u64::MAX`] until the partition is published.
+    /// The value of the broker's topic change counter (`Topics::version`) when this partition became visible to
+    /// clients. It is 0 if the partition existed at open, and [`u64::MAX`] until the partition is visible.
     created_in_version: AtomicU64,
     /// Whether the topic was deleted. It is set once, before the directory is removed. If it is still unset after a
     /// read, the data came from this partition's files, and not from a recreated topic.
@@ -128,13 +129,14 @@ impl Partition {
         self.created_in_version.store(u64::MAX, Ordering::Release);
     }
 
-    /// Records the version of the topic map that published this partition. Does nothing if it was already published.
+    /// Records `version`, the value of the broker's topic change counter at which this partition became visible to
+    /// clients. Does nothing if a value is already recorded.
     pub(super) fn mark_published(&self, version: u64) {
         let _ = self.created_in_version.compare_exchange(u64::MAX, version, Ordering::AcqRel, Ordering::Relaxed);
     }
 
-    /// Returns the version of the topic map that first included this partition. A client that has seen an earlier
-    /// version predates the partition.
+    /// Returns the value of the broker's topic change counter (`Topics::version`) when this partition became visible. A
+    /// client that has seen a lower value existed before the partition did.
     pub(crate) fn created_in_version(&self) -> u64 {
         self.created_in_version.load(Ordering::Acquire)
     }
@@ -244,8 +246,8 @@ impl Partition {
         self.after_append(log, log.append(batch, self.clock.now()), requested, synced_by_caller)
     }
 
-    /// Appends the copy of a record that a topic has already accepted, so `max.message.bytes` does not apply. The caller wakes
-    /// the waiters, and syncs the copy before it marks the source as done.
+    /// Appends a copy of a record that some topic has already accepted, so `max.message.bytes` does not apply. The
+    /// caller must wake the waiters, and must sync the copy before it marks the original record as processed.
     pub(crate) fn append_copy(self: &Arc<Self>, batch: &mut [u8]) -> Result<AppendInfo> {
         let log = self.log()?;
         self.after_append(log, log.append_copy(batch, self.clock.now()), Durability::Os, true)

@@ -15,9 +15,11 @@ pub(in crate::topic) struct ReadMarks(Mutex<ReadMarksState>);
 
 #[derive(Debug, Default)]
 struct ReadMarksState {
-    /// The marks in order of registration. If a group has several, the latest one counts.
+    /// The consumers' read positions, in order of registration. If a group has several, the most recently registered
+    /// one counts.
     marks: Vec<Weak<ReadMark>>,
-    /// The log start up to which deletions have been compared with the marks.
+    /// The log start offset at the last check for unread deletions. Offsets below it have already been compared with
+    /// the consumers' read positions.
     checked_up_to: Offset,
     unread: UnreadRanges,
 }
@@ -42,12 +44,13 @@ impl ReadMark {
 }
 
 impl ReadMarks {
-    /// Creates an empty set of marks for a log that starts at `log_start`.
+    /// Creates an empty set of consumer read positions for a log that starts at `log_start`.
     pub(in crate::topic) fn new(log_start: Offset) -> Self {
         ReadMarks(Mutex::new(ReadMarksState { checked_up_to: log_start, ..ReadMarksState::default() }))
     }
 
-    /// Registers a consumer that starts reading for `group`, and returns its mark.
+    /// Registers a consumer that starts reading for `group`, and returns the handle through which it updates its read
+    /// position.
     pub(in crate::topic) fn add(&self, group: &Arc<str>) -> Arc<ReadMark> {
         let mark = Arc::new(ReadMark { group: Arc::clone(group), next: AtomicI64::new(Offset::MIN) });
         let marks = &mut self.0.lock().marks;
@@ -58,8 +61,8 @@ impl ReadMarks {
         mark
     }
 
-    /// Records which offsets below `log_start` were deleted unread. A consumer must call this before moving its mark
-    /// past deleted records.
+    /// Records which offsets below `log_start` were deleted before each group had read them. A consumer must call this
+    /// before moving its read position past deleted records.
     pub(in crate::topic) fn record_deletions(&self, log_start: Offset) {
         self.0.lock().record_deletions(log_start);
     }
@@ -102,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deletions_are_compared_with_read_positions_at_deletion_time() {
+    fn deleted_offsets_count_as_unread_if_the_group_had_not_read_them_at_deletion() {
         let (marks, [g, h]) = (ReadMarks::new(10), ["g", "h"].map(Arc::<str>::from));
         let [first, second, other, unknown] = [&g, &g, &h, &Arc::from("i")].map(|group| marks.add(group));
         first.set(100);
@@ -121,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_marks_do_not_accumulate() {
+    fn read_positions_of_dropped_consumers_do_not_accumulate() {
         let (marks, group) = (ReadMarks::default(), Arc::from("g"));
         for _ in 0..1000 {
             drop(marks.add(&group));

@@ -73,7 +73,8 @@ impl Partition {
         Ok(self.log()?.expire_producers(now, limit))
     }
 
-    /// Registers a consumer that starts reading this partition for `group`, and returns its read mark.
+    /// Registers a consumer that starts reading this partition for `group`, and returns the handle through which it
+    /// updates its read position.
     pub(crate) fn add_read_mark(&self, group: &Arc<str>) -> Arc<ReadMark> {
         self.read_marks.add(group)
     }

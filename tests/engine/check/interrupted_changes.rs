@@ -61,7 +61,9 @@ fn repair_defers_interrupted_segment_swap_to_next_open() {
         let options = RepairOptions::new().cut_damage(true).accept_loss(true).truncate_to(tp(0), 3);
         let report = repair(store.dir.path(), &options).unwrap();
         assert_eq!((report.steps.len(), report.left.len()), (0, 1), "{report}");
-        assert!(report.left[0].file == unfinished && report.left[0].what.contains("open the directory first"));
+        assert!(
+            report.left[0].file == unfinished && report.left[0].what.contains("open the data directory with a broker")
+        );
         let broker = store.open();
         assert_eq!(broker.partition(&tp(0)).unwrap().log_end().unwrap(), COUNT, "{}", broker.recovery());
         broker.close().unwrap();

@@ -52,7 +52,7 @@ fn cleaned_or_deleted_file_that_is_the_only_copy_of_a_segment_is_kept_and_report
         let findings = thalweg::verify(store.dir.path()).unwrap().to_string();
         assert!(findings.contains("no segment holds its records"), "{findings}");
         let advice = thalweg::repair(store.dir.path(), &thalweg::RepairOptions::new()).unwrap().to_string();
-        assert!(advice.contains("remove the suffix"), "{advice}");
+        assert!(advice.contains("rename it so that its name ends in `.log`"), "{advice}");
         let report = store.open().recovery().to_string();
         assert!(report.contains("no segment holds its records"), "{report}");
         fs::rename(first_file(&store, suffix), first_file(&store, "log")).unwrap();

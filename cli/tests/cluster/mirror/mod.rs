@@ -182,7 +182,7 @@ fn rejected_records_are_reported_or_dead_lettered(kafka: &Kafka) {
     broker.create_topic("wide", 3, TopicConfig::new()).unwrap();
     kafka.create("wide", 2, &[]);
     let error = mirror.run_once().unwrap_err().to_string();
-    assert!(error.contains("topic wide has 2 partitions on the cluster and 3 here"), "{error}");
+    assert!(error.contains("topic wide has 2 partitions on the cluster, but the local topic has 3"), "{error}");
 }
 
 /// Opens a broker with one topic that holds `count` records of 3,000 bytes with this timestamp.

@@ -433,7 +433,7 @@ fn group_offset_translation_fails_if_target_has_records_from_other_producers() {
     assert_eq!(run_mirror_once(&broker, config_for(&cluster).groups(true)).stats().groups, 1);
     send_values(cluster.broker(), "t", &["foreign record"]);
     let error = broker.mirror(config_for(&cluster).groups(true)).unwrap().run_once().unwrap_err();
-    assert!(error.to_string().contains("differ on the two sides"), "{error}");
+    assert!(error.to_string().contains("differ between the local log and the cluster"), "{error}");
     assert_eq!(cluster.broker().group("g").unwrap().offsets[0].committed.as_ref().unwrap().offset(), 1);
 }
 

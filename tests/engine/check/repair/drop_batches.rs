@@ -190,7 +190,7 @@ fn repair_of_corrupt_transaction_marker_never_commits_an_aborted_transaction() {
         }
         let report = run(&store, &drop_damaged());
         let is_in_doubt = wiped.len() == 78 && (commits || !has_index);
-        assert_eq!(report.to_string().contains("is unknown, so it is aborted"), is_in_doubt, "{report}");
+        assert_eq!(report.to_string().contains("unknown outcome, so it is aborted"), is_in_doubt, "{report}");
         let broker = store.open();
         let found = read(&broker.partition(&tp(0)).unwrap(), 0, IsolationLevel::ReadCommitted);
         let offsets: Vec<_> = found.iter().map(|(offset, _)| *offset).collect();
