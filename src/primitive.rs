@@ -42,7 +42,7 @@ pub(crate) enum Malformed {
     BadVarint,
     /// A tag is not larger than the one before it.
     TagOrder {
-        /// The tag.
+        /// The number of the tagged field that is out of order.
         tag: u32,
     },
     /// A format version is invalid.
@@ -62,11 +62,11 @@ impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Malformed::UnexpectedEnd { needed, left } => {
-                write!(f, "{needed} bytes needed where {left} are left")
+                write!(f, "a truncated field, which needs {needed} bytes but has only {left}")
             }
-            Malformed::BadLength { len } => write!(f, "a length or count of {len}"),
-            Malformed::NotUtf8 => f.write_str("a string that is not UTF-8"),
-            Malformed::BadVarint => f.write_str("a varint of more than 32 bits"),
+            Malformed::BadLength { len } => write!(f, "an invalid length or element count of {len}"),
+            Malformed::NotUtf8 => f.write_str("a string that is not valid UTF-8"),
+            Malformed::BadVarint => f.write_str("an invalid varint that exceeds 32 bits"),
             Malformed::TagOrder { tag } => write!(f, "tag {tag} out of order"),
             Malformed::BadVersion { version } => write!(f, "version {version}"),
             Malformed::TrailingBytes { left } => write!(f, "{left} bytes after the end"),
@@ -79,7 +79,7 @@ impl StdError for Malformed {}
 /// A string or byte array is longer than its type allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TooLong {
-    /// Its length in bytes, or its count of elements.
+    /// The length of the value, in bytes or in array elements.
     pub(crate) len: usize,
     /// The maximum length.
     pub(crate) limit: usize,
@@ -87,7 +87,7 @@ pub(crate) struct TooLong {
 
 impl fmt::Display for TooLong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a length of {} where {} is the limit", self.len, self.limit)
+        write!(f, "a value of length {}, which exceeds the limit of {}", self.len, self.limit)
     }
 }
 
@@ -517,8 +517,11 @@ mod tests {
 
     #[test]
     fn error_messages_include_the_sizes() {
-        assert_eq!(Malformed::UnexpectedEnd { needed: 4, left: 1 }.to_string(), "4 bytes needed where 1 are left");
-        assert_eq!(TooLong { len: 9, limit: 8 }.to_string(), "a length of 9 where 8 is the limit");
+        assert_eq!(
+            Malformed::UnexpectedEnd { needed: 4, left: 1 }.to_string(),
+            "a truncated field, which needs 4 bytes but has only 1"
+        );
+        assert_eq!(TooLong { len: 9, limit: 8 }.to_string(), "a value of length 9, which exceeds the limit of 8");
     }
 
     proptest! {

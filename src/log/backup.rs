@@ -85,10 +85,11 @@ impl Log {
             let damage = match scan.damage {
                 Some(damage) => damage.to_string(),
                 None if judge.is_valid_successor(offset, next) => continue,
-                None => format!("the segment ends at offset {offset} instead of {next}"),
+                None => format!("the segment ends at offset {offset}, but it should end at offset {next}"),
             };
             let reason = format!(
-                "{damage}; no backup was made: repair the directory first, or copy its files while it is closed"
+                "{damage}; no backup was made: repair the data directory first, or close the broker and copy \
+                 the directory's files"
             );
             let error = Error::new(ErrorKind::CorruptRecord { offset, reason });
             return Err(error
@@ -171,9 +172,10 @@ impl Log {
         Ok(())
     }
 
-    /// Copies the newest producer snapshot within the backup's offsets; later state is replayed from the batches. If
-    /// the log has producers but no such snapshot, writes an empty snapshot at `first_base`, which forces a full
-    /// replay. The directory entry becomes durable with the checkpoint, and the checksum detects torn content.
+    /// Copies the newest producer snapshot within the backup's offsets. The producer state after that snapshot is later
+    /// rebuilt by replaying the batches. If the log has producers but no such snapshot, this writes an empty snapshot
+    /// at `first_base`, which forces a replay of the whole log. The snapshot is not synced: its directory entry becomes
+    /// durable with the backup's checkpoint, and its checksum detects torn content.
     fn copy_snapshot(&self, target: &Path, first_base: Offset, end: Offset) -> io::Result<()> {
         let disk = &*self.context.disk;
         let (newest, is_needed) = self.writer.lock().producers().snapshot_for_backup(first_base, end);

@@ -128,7 +128,8 @@ impl Log {
         self.retention.roll_now(self)
     }
 
-    /// Records how far all share groups have durably finished, for `retention.share.hold`.
+    /// Records the offset below which all share groups have durably finished every record. With `retention.share.hold`,
+    /// retention deletes nothing beyond that offset.
     #[inline]
     pub(crate) fn record_share_progress(&self, unfinished: &UnfinishedOffsets) {
         self.retention.record_share_progress(unfinished);

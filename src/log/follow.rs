@@ -32,7 +32,7 @@ use crate::types::{Durability, FilePos, Offset};
 /// The state of a log that another process writes.
 #[derive(Debug)]
 pub(super) struct FollowerState {
-    /// Tracks the growth of the active segment.
+    /// Tracks the batches that the writing process appends to the active segment.
     follower: SegmentFollower,
     /// The segment files that existed when the segment list was built.
     known_files: Vec<SegmentFileId>,
@@ -108,7 +108,10 @@ impl Log {
         let reason = if is_damaged {
             "the batch at this offset is invalid, and more data follows it".to_owned()
         } else if offset.max(self.log_start()) < durable {
-            format!("there is no valid batch from this offset on, although the log had records up to offset {durable}")
+            format!(
+                "the log has no valid batch from this offset on, although its checkpoint shows that it had records \
+             up to offset {durable}"
+            )
         } else {
             return Ok(());
         };
@@ -125,8 +128,8 @@ impl Log {
     pub(crate) fn refresh(&self) -> Result<()> {
         let Some(follower_state) = &self.follower_state else { return Ok(()) };
         let follower_state = &mut *follower_state.lock();
-        // Read before the listing, so that the segments which it declares sealed were already sealed when they were
-        // listed.
+        // Read the checkpoint before listing the directory, so that the segments which the checkpoint declares sealed
+        // were already sealed when they were listed.
         let checkpoint = checkpoint(&self.context);
         let listed = list(&self.context)?;
         let view = self.view.load_full();
@@ -135,7 +138,8 @@ impl Log {
         } else {
             let ((view, follower), known_files, gaps_below) =
                 DirectoryScan::scan_until_stable(&self.context, Some((&view, follower_state)))?;
-            // Apply all changes or none, and none from another log that has since taken the directory's name.
+            // Check the directory's identity before applying any change, so that either all changes are applied or
+            // none. The directory name may now belong to another log.
             check_identity(&self.context, follower_state)?;
             follower_state.known_files = known_files;
             match follower {
@@ -176,7 +180,8 @@ impl FollowerState {
 /// One pass that builds a segment list from a directory listing.
 struct DirectoryScan<'a> {
     context: &'a LogContext,
-    /// The checkpoint from before the listing, so that the segments which it declares sealed were already sealed then.
+    /// The checkpoint, read before the directory was listed. The segments that it declares sealed were therefore
+    /// already sealed when they were listed.
     checkpoint: Option<Checkpoint>,
 }
 
@@ -184,9 +189,9 @@ struct DirectoryScan<'a> {
 type ScannedSegments = (SegmentList, Option<SegmentFollower>);
 
 impl DirectoryScan<'_> {
-    /// Scans the directory, and repeats if a file has appeared before its last segment meanwhile. A listing takes
-    /// several system calls, and can miss files that are renamed during it. Also returns the listed files, and the
-    /// offset below which there may be gaps.
+    /// Builds the segment list from a directory listing, and starts over if a new file has meanwhile appeared before
+    /// the last listed segment. This is needed because a listing takes several system calls, and can miss files that
+    /// are renamed concurrently. Also returns the listed files, and the offset below which there may be offset gaps.
     fn scan_until_stable(
         context: &LogContext,
         before: Option<(&SegmentList, &FollowerState)>,
@@ -194,7 +199,8 @@ impl DirectoryScan<'_> {
         loop {
             let checkpoint = checkpoint(context);
             let listed = list(context)?;
-            // Read after the listing, because the owner allows a gap in the checkpoint before it creates one.
+            // Read `gaps_below` after listing the directory. The writing process raises it in the checkpoint before
+            // compaction creates an offset gap, so this value covers all listed segments.
             let gaps_below = self::checkpoint(context).map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
             let context = LogContext { gaps_below, ..context.clone() };
             let Some(files) = without_replaced(&context, &listed, checkpoint)? else { continue };
@@ -272,7 +278,8 @@ impl DirectoryScan<'_> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => listed.len, // deleted meanwhile, so reads will fail
             measured => measured.map_err(|error| read_error(self.context, base, error))?,
         };
-        // If its batches end before the next base offset, a fetch reports the missing records.
+        // Assume that the segment ends at the next base offset. If its batches end earlier, a fetch reports the missing
+        // records.
         Ok(Arc::new(Segment::open_file(segment_context, SegmentEnd { offset: next_base, file_pos }, inode, is_swap)))
     }
 }
@@ -365,7 +372,8 @@ fn without_replaced(
     }
     let entries = context.disk.list(&context.dir).map_err(|error| directory_error(context, error))?;
     let names: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
-    // The plan must be based on the same files as the listing.
+    // The decision which files are replaced must be based on the same files as the directory listing, so check that
+    // they are unchanged.
     let is_listed = |file: &ListedSegment| {
         let name = format!("{:020}.log{}", file.id.base, if file.id.is_swap { SWAP } else { "" });
         names.binary_search(&name).is_ok()

@@ -34,8 +34,8 @@ pub(crate) struct LeaderEpochs {
 pub(super) const EMPTY_FILE_PROBLEM: &str = "it is empty";
 
 impl LeaderEpochs {
-    /// Reads the file. A missing or invalid file yields the first epoch, because no record depends on it. The second
-    /// value describes the problem with an invalid file.
+    /// Reads the leader epoch file. If it is missing or invalid, returns the default epochs, because no record is lost
+    /// without the file. The second value describes the problem with an invalid file.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Option<String>)> {
         let file = match disk.open(&path(dir), OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((LeaderEpochs::default(), None)),
@@ -63,9 +63,12 @@ impl LeaderEpochs {
         }
         let mut lines = text.lines();
         if lines.next() != Some("0") {
-            return Err("the version is not 0".to_owned());
+            return Err("the leader epoch file does not start with format version 0".to_owned());
         }
-        let count: usize = lines.next().and_then(|line| line.parse().ok()).ok_or("the number of epochs is missing")?;
+        let count: usize = lines
+            .next()
+            .and_then(|line| line.parse().ok())
+            .ok_or("the leader epoch file lacks the line with the number of entries")?;
         let mut entries: Vec<(i32, Offset)> = Vec::new();
         for line in lines {
             let entry =
@@ -74,13 +77,14 @@ impl LeaderEpochs {
                 entry.ok_or_else(|| format!("\"{}\" is not an epoch entry", line.escape_default()))?;
             if epoch < 0 || offset < 0 || entries.last().is_some_and(|last| epoch <= last.0 || offset <= last.1) {
                 return Err(format!(
-                    "epoch {epoch} at offset {offset} is negative or does not follow the previous entry"
+                    "the entry for leader epoch {epoch} at offset {offset} is invalid: both numbers must be \
+                     non-negative and larger than in the previous entry"
                 ));
             }
             entries.push((epoch, offset));
         }
         if entries.len() != count {
-            return Err(format!("it has {} epochs but declares {count}", entries.len()));
+            return Err(format!("the leader epoch file has {} entries but declares {count}", entries.len()));
         }
         Ok(LeaderEpochs { entries })
     }
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_starts_previously_unused_epoch() {
+    fn log_truncation_starts_leader_epoch_higher_than_all_earlier_ones() {
         let epochs = LeaderEpochs::from_text("0\n2\n0 0\n3 100\n").unwrap();
         assert_eq!(epochs.after_truncation(150).to_text(), "0\n3\n0 0\n3 100\n4 150\n");
         assert_eq!(epochs.after_truncation(100).to_text(), "0\n2\n0 0\n4 100\n");
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_epoch_is_distinguished_from_initial_epoch() {
+    fn was_truncated_at_is_true_only_for_epoch_started_by_truncation() {
         let epochs = LeaderEpochs::from_text("0\n1\n0 0\n").unwrap();
         assert!(!epochs.was_truncated_at(0) && !LeaderEpochs::default().was_truncated_at(0));
         for log_end in [0, 7] {

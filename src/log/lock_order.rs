@@ -21,7 +21,7 @@ pub(super) enum LockRank {
     Sealing,
     /// Held for an append, and for any change of the segment list.
     Writing,
-    /// Held briefly to join, create or close a group commit.
+    /// Held briefly to join, create or close a group of threads that share one fsync.
     Grouping,
 }
 

@@ -64,16 +64,17 @@ pub(crate) struct LogContext {
     pub(crate) dir: Arc<Path>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) open_files: Arc<OpenFiles>,
-    /// The total size of all logs. This log contributes its [`size`](Log::size) until it is abandoned.
+    /// The total size of all logs in the data directory. This log's [`size`](Log::size) counts towards it until the log
+    /// is abandoned for deletion.
     pub(crate) usage: Arc<DiskUsage>,
     /// Disk space reserved for writes that must succeed on a full disk.
     pub(crate) reserve: Arc<Reserve>,
-    /// Whether appends to this log may use the reserve.
+    /// Whether appends to this log may use the disk space reserve when the disk is full.
     pub(crate) uses_reserve: bool,
     pub(crate) config: TopicConfig,
     /// The value of [`Checkpoint::gaps_below`](super::Checkpoint) when the log was opened, or `Offset::MAX` until the
-    /// checkpoint has been read. Only below it can there be data from another writer, such as transactions that never
-    /// end.
+    /// checkpoint has been read. Data imported from another writer, such as a Kafka broker, can exist only below this
+    /// offset. Such data can include transactions that never end.
     pub(crate) gaps_below: Offset,
 }
 

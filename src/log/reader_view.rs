@@ -15,8 +15,9 @@ pub(super) struct ReaderView {
     /// The first offset that clients may read. Raised after it has been written to the checkpoint. A stale value lets a
     /// reader see records that are being deleted.
     log_start: AtomicI64,
-    /// Offset gaps are allowed below this offset, and are damage from it on. Compaction raises it before it creates a
-    /// gap. A reader loads it after the segment list, so that it covers those segments.
+    /// Below this offset, compaction may have left offset gaps. At or above it, a gap means damage. Compaction raises
+    /// the value before it creates a gap. A reader loads the value after the segment list, so that the value covers the
+    /// gaps in those segments.
     gaps_below: AtomicI64,
     /// The unreadable offset ranges that recovery found.
     damaged: Vec<DamagedRange>,

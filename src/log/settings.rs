@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_failed_sync_stay_hidden_after_leaving_fsync_mode() {
+    fn records_whose_sync_failed_stay_invisible_after_fsync_mode_is_turned_off() {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open(dir.path(), config_with(Durability::Fsync));
         append(&log, 50).unwrap();

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn size_smaller_than_header_is_rejected_once_the_field_is_present() {
+    fn batch_size_smaller_than_header_is_rejected_even_in_incomplete_batch() {
         for size in [i32::MIN, -1, 0, 14, 48] {
             let bytes = patched(8, size.to_be_bytes());
             assert_eq!(parse_error(&bytes), Some(Malformed::BadSize(size)));
@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn size_beyond_input_is_treated_as_torn() {
+    fn batch_whose_size_exceeds_the_input_is_treated_as_incomplete() {
         for size in [74, i32::MAX] {
             assert!(matches!(Batch::first(&patched(8, size.to_be_bytes())), Ok(None)));
         }
     }
 
     #[test]
-    fn wrong_magic_is_rejected_once_the_field_is_present() {
+    fn wrong_magic_byte_is_rejected_even_in_incomplete_batch() {
         for magic in [0, 1, 3, -1] {
             let bytes = patched(16, i8::to_be_bytes(magic));
             assert_eq!(parse_error(&bytes), Some(Malformed::BadMagic(magic)));

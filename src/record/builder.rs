@@ -251,7 +251,8 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>,
     ) -> usize {
-        // Length, attributes, timestamp delta, offset delta 0, lengths of key and value.
+        // The maximum encoded sizes of a record's fields, in order: length, attributes, timestamp delta, offset delta
+        // (always 0), key length and value length.
         const FIELDS_MAX: usize = 5 + 1 + 10 + 1 + 5 + 5;
         HEADER_LEN + FIELDS_MAX + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len) + measure_headers(headers).1
     }
@@ -510,10 +511,11 @@ pub(crate) fn assign_offsets(batch: &mut [u8], base_offset: Offset, leader_epoch
     }
 }
 
-/// Copies a finished batch into a mapped file, writing its size field last. `to` must hold zeros and have the batch's
-/// length; with another length nothing is copied. Until the size is written the bytes do not parse as a batch, even if
-/// the process is killed during the copy. Only the compiler is fenced, so a concurrent reader in another process must
-/// verify the CRC.
+/// Copies a finished batch into a mapped file, writing its size field last. Until the size is written, the bytes do not
+/// parse as a batch, even if the process is killed during the copy.
+///
+/// `to` must hold zeros and have the batch's length; with another length nothing is copied. The write order is enforced
+/// only by a compiler fence, so a concurrent reader in another process must verify the CRC.
 #[inline]
 pub(crate) fn copy_size_last(to: &mut [u8], batch: &[u8]) {
     const SIZE_AT: usize = size_of::<Offset>();

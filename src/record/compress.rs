@@ -351,7 +351,7 @@ mod tests {
         }
 
         #[test]
-        fn impossible_snappy_length_is_not_allocated() {
+        fn impossibly_large_declared_snappy_length_causes_no_allocation() {
             // This block declares 2^32 - 1 bytes, but contains a one-byte literal.
             let block = [0xff, 0xff, 0xff, 0xff, 0x0f, 0x00, b'a'];
             let mut out = Vec::new();

@@ -9,7 +9,7 @@
 
 use super::malformed::Malformed;
 
-/// The version that is written.
+/// The schema version that thalweg writes in the key and value of a control record.
 const VERSION: i16 = 0;
 
 /// The id and epoch of the producer that owns a transaction.

@@ -25,13 +25,15 @@ mod streams {
         _mm_cvtsi64_si128, _mm_cvtsi128_si64, _mm_xor_si128,
     };
 
-    /// Input lengths from which the library is faster: with 512-bit vectors, and without them.
+    /// The input lengths in bytes from which the `crc_fast` crate is faster than this module: first on CPUs with
+    /// 512-bit vectors, then on CPUs without them.
     const LIBRARY_THRESHOLDS: [usize; 2] = [257, 32 << 10];
 
     /// Eight bytes, the input size of one CRC instruction.
     type Word = [u8; 8];
 
-    /// Computes the CRC, or returns `None` if the library is faster or the CPU lacks the instructions.
+    /// Computes the CRC-32C, or returns `None` if the `crc_fast` crate is faster for this length or the CPU lacks the
+    /// instructions.
     #[inline]
     pub(super) fn crc32c(bytes: &[u8]) -> Option<u32> {
         if !is_x86_feature_detected!("sse4.2") || !is_x86_feature_detected!("pclmulqdq") {
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn crc_matches_library_for_all_tested_lengths() {
+    fn crc_equals_that_of_crc_library_for_many_input_lengths() {
         let bytes: Vec<_> = (0..40_000_u32).map(|number| (number.wrapping_mul(0x9e37_79b9) >> 13) as u8).collect();
         for len in (0..2200).chain([4096, 9999, 32_767, 32_768, 39_990]) {
             let bytes = &bytes[len % 9..][..len];

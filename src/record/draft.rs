@@ -14,9 +14,9 @@ pub(super) struct PreEncodedRecord {
     pub(super) offset_delta: i32,
     /// Encoded size of the record in bytes.
     size: usize,
-    /// Length, attributes and timestamp delta: at most 3, 1 and 2 bytes.
+    /// The encoded record length, attributes and timestamp delta, which take at most 3, 1 and 2 bytes.
     head: PackedBytes,
-    /// Offset delta and key length: at most 3 and 2 bytes.
+    /// The encoded offset delta and key length, which take at most 3 and 2 bytes.
     middle: PackedBytes,
     /// Value length: at most 3 bytes.
     value_len: PackedBytes,
@@ -97,7 +97,7 @@ impl PackedBytes {
     const ZERO: PackedBytes = PackedBytes { word: 0, bits: 8 };
     /// The varint -1, which is the length of a null key or value.
     const NULL: PackedBytes = PackedBytes { word: 1, bits: 8 };
-    /// Bytes of spare capacity that the store needs.
+    /// Bytes of spare capacity that the output buffer needs, because all eight bytes of the word are always written.
     const SPARE_LEN: usize = 8;
 
     /// Encodes a varint of one or two bytes.
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn fast_path_writes_same_bytes_as_push() {
+    fn pre_encoded_record_has_same_bytes_as_normally_encoded_record() {
         let bytes = vec![7; 1 << 20];
         let of = |len: Option<usize>| len.map(|len| &bytes[..len]);
         let keys = [None, Some(0), Some(1), Some(63), Some(64), Some(100), Some(8191)];
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn fast_path_declines_fields_that_need_more_bytes() {
+    fn pre_encoding_declines_records_whose_varint_fields_are_too_long() {
         let bytes = vec![7; 1 << 20];
         assert!(
             paths_agree(1, 9191, None, None)

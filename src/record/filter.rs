@@ -14,7 +14,8 @@ use crate::types::Timestamp;
 /// The options that control how a filtered batch's header is treated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FilterOptions {
-    /// If set, the header is retained even if no record is, with this maximum timestamp.
+    /// If set, the batch header is retained even if all records are removed, and gets this value as its maximum
+    /// timestamp.
     pub(crate) keeps_header: Option<Timestamp>,
     /// The delete horizon to set if the batch retains tombstones and has no horizon yet. `None` if it is not known.
     pub(crate) horizon: Option<Timestamp>,
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_batch_header_is_retained_only_on_request() {
+    fn header_of_batch_with_all_records_removed_is_retained_only_on_request() {
         let mut builder = BatchBuilder::new();
         builder.set_producer(1000, 7, 10);
         builder.push(1_700_000_000_000, Some(b"k1"), Some(b"v1"), std::iter::empty());

@@ -229,7 +229,7 @@ fn empty_batch_encodes_to_golden_bytes() {
         ..BatchFields::default()
     });
     let batch = builder.finish(Compression::Lz4, None).unwrap();
-    assert_eq!(batch, d(), "no records: neither a codec nor a delete horizon");
+    assert_eq!(batch, d(), "a batch without records should have neither a compression codec nor a delete horizon");
 }
 
 #[test]

@@ -112,8 +112,8 @@ impl BatchHeader {
         BatchHeader::ref_from_prefix(bytes).ok().map(|(header, _)| header)
     }
 
-    /// Serializes the header. The part covered by the CRC is stored in the same 8-byte words that the CRC code loads,
-    /// because a load that spans several recent stores stalls the CPU.
+    /// Serializes the header. The part that the CRC covers is written in the same 8-byte words that the CRC computation
+    /// later reads, because the CPU stalls on a load that spans several recent stores.
     #[inline]
     pub(crate) fn write(&self, destination: &mut [u8; HEADER_LEN]) {
         let attributes = u64::from(self.attributes.get() as u16);
@@ -384,7 +384,7 @@ mod tests {
 
     /// The inputs have distinct values in all bytes, or all bits set in one or all bytes.
     #[test]
-    fn header_write_reproduces_every_byte() {
+    fn serializing_a_parsed_batch_header_reproduces_the_original_bytes() {
         let counted: [u8; HEADER_LEN] = std::array::from_fn(|index| index as u8 + 1);
         let one_set = (0..HEADER_LEN).map(|set| std::array::from_fn(|index| if index == set { 0xff } else { 0 }));
         for bytes in one_set.chain([counted, [0xff; HEADER_LEN]]) {

@@ -81,7 +81,7 @@ impl fmt::Display for Malformed {
             Malformed::SizeBeyondEnd => {
                 f.write_str("the batch size field extends beyond the end of the written batches")
             }
-            Malformed::BadSize(size) => write!(f, "the batch size field {size} is less than 49"),
+            Malformed::BadSize(size) => write!(f, "the batch size field {size} is less than the minimum of 49 bytes"),
             Malformed::BadMagic(magic) => write!(f, "the format version is {magic} instead of 2"),
             Malformed::BadCrc { stored, computed } => {
                 write!(f, "the checksum is {computed:08x} but the batch says {stored:08x}")
@@ -111,7 +111,9 @@ impl fmt::Display for Malformed {
             Malformed::UnsupportedCompression(codec) => {
                 write!(f, "compression codec {codec} is not part of this build")
             }
-            Malformed::TooLarge { limit } => write!(f, "the records take more than {limit} bytes"),
+            Malformed::TooLarge { limit } => {
+                write!(f, "the records of the batch exceed the size limit of {limit} bytes")
+            }
         }
     }
 }
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_fits_in_16_bytes() {
+    fn malformed_error_type_is_at_most_16_bytes_large() {
         assert!(size_of::<Malformed>() <= 16);
     }
 }

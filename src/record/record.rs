@@ -274,8 +274,8 @@ impl<'a> RecordIter<'a> {
 impl<'a> Iterator for RecordIter<'a> {
     type Item = Record<'a>;
 
-    // Inlined into the caller's loop, a record stays in registers and unused fields are not computed, which halves the
-    // time.
+    // When `next` is inlined into the caller's loop, the record stays in registers and its unused fields are not
+    // computed. That halves the decoding time.
     #[inline(always)]
     fn next(&mut self) -> Option<Record<'a>> {
         let remaining = self.remaining.checked_sub(1)?;
@@ -358,7 +358,7 @@ impl<'a> RawRecord<'a> {
         reader.skip(1); // the attributes
         let timestamp_delta = reader.number()?;
         let offset_delta = reader.length()?;
-        // At most seven bytes are consumed so far.
+        // At most seven bytes of the record have been read so far. Load a new word for the next varints.
         let mut reader = FastVarintReader::new(head, reader.position)?;
         let mut key = None;
         if !reader.skip_null() {

@@ -203,7 +203,7 @@ fn expected_records(fields: BatchFields, records: &[OwnedRecord]) -> Vec<OwnedRe
 
 proptest! {
     #[test]
-    fn both_decoders_return_what_was_encoded((fields, records) in plain_batch()) {
+    fn real_and_reference_decoders_return_the_encoded_records((fields, records) in plain_batch()) {
         let mut builder = BatchBuilder::new();
         let bytes = encode(&mut builder, fields, &records, Compression::None);
         let expected_records = expected_records(fields, &records);
@@ -244,7 +244,7 @@ proptest! {
     }
 
     #[test]
-    fn both_decoders_agree_on_damaged_batches(
+    fn real_and_reference_decoders_agree_on_damaged_batches(
         (fields, records) in plain_batch(),
         damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
@@ -259,7 +259,7 @@ proptest! {
     }
 
     #[test]
-    fn iterating_unchecked_bytes_never_exceeds_record_count(
+    fn iterating_unvalidated_batch_yields_at_most_its_declared_record_count(
         (fields, records) in plain_batch(),
         at: prop::sample::Index,
         garbage in vec(any::<u8>(), 0..300),

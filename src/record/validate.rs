@@ -132,9 +132,13 @@ impl RecordFault {
     pub(crate) fn reason(self) -> &'static str {
         match self {
             RecordFault::NoKey => "a compacted topic needs a key",
-            RecordFault::NegativeTimestamp => "it is negative, and not -1, which means no timestamp",
-            RecordFault::TooOld => "it is older than message.timestamp.before.max.ms allows",
-            RecordFault::TooFarAhead => "it is further in the future than message.timestamp.after.max.ms allows",
+            RecordFault::NegativeTimestamp => {
+                "the timestamp is negative; the only negative value allowed is -1, for no timestamp"
+            }
+            RecordFault::TooOld => "the timestamp is older than message.timestamp.before.max.ms allows",
+            RecordFault::TooFarAhead => {
+                "the timestamp is further in the future than message.timestamp.after.max.ms allows"
+            }
             RecordFault::LogAppendTimeFromClient => "only the broker may set the timestamp type LogAppendTime",
         }
     }
@@ -162,8 +166,8 @@ pub(crate) fn validate(
     let batch = sole_batch(bytes, rules)?;
     let source = check_header(&batch, rules)?;
     let area = batch.records_area(decompressor, rules.decompressed_max).map_err(area_rejection)?;
-    // There is one record per offset, and this checks that the deltas increase and stay in range. So they are 0, 1, 2
-    // and so on.
+    // The header check has ensured one record per offset. This checks that the offset deltas increase and stay in
+    // range, so together they prove that the deltas are 0, 1, 2 and so on.
     batch.check_records(area).map_err(BatchRejection::Malformed)?;
     let max_timestamp = check_each(&batch, area, rules)?;
     let target = rules.compression.target(source);
@@ -176,14 +180,15 @@ pub(crate) fn validate(
 
 /// Parses `bytes` as exactly one batch with a valid CRC.
 fn sole_batch<'a>(bytes: &'a [u8], rules: &ValidationRules) -> Result<Batch<'a>, BatchRejection> {
-    const NOT_ONE: BatchRejection = BatchRejection::NotAllowed("it is not exactly one whole batch");
+    const NOT_ONE: BatchRejection =
+        BatchRejection::NotAllowed("the produced data must be exactly one complete record batch");
     let Some(size) = bytes.get(8..).and_then(|rest| rest.first_chunk()) else { return Err(NOT_ONE) };
     let size = i32::from_be_bytes(*size);
     let bad_size = Err(BatchRejection::Corrupt(Malformed::BadSize(size)));
     match bytes.get(MAGIC_OFFSET).map(|magic| *magic as i8) {
         _ if size < OLD_SIZE_FIELD_MIN => return bad_size,
         None => return Err(NOT_ONE),
-        Some(0 | 1) => return Err(BatchRejection::Unsupported("batches in the formats before version 2")),
+        Some(0 | 1) => return Err(BatchRejection::Unsupported("record batches with a format version (magic) below 2")),
         Some(MAGIC) if size < SIZE_FIELD_MIN => return bad_size,
         Some(MAGIC) if bytes.len() != LOG_OVERHEAD + size as usize => return Err(NOT_ONE),
         Some(MAGIC) => {}
@@ -192,7 +197,9 @@ fn sole_batch<'a>(bytes: &'a [u8], rules: &ValidationRules) -> Result<Batch<'a>,
     rules.check_size(bytes.len())?;
     let Some(header) = BatchHeader::from_prefix_unchecked(bytes) else { return Err(NOT_ONE) };
     if header.base_offset.get() != 0 {
-        return Err(BatchRejection::NotAllowed("its base offset is not 0: the broker assigns offsets"));
+        return Err(BatchRejection::NotAllowed(
+            "the base offset of a produced batch must be 0, because the broker assigns offsets",
+        ));
     }
     header.verify_crc(bytes).map_err(BatchRejection::Corrupt)?;
     // The CRC is valid, so any remaining error was made by the client and is not corruption.
@@ -206,19 +213,23 @@ fn check_header(batch: &Batch<'_>, rules: &ValidationRules) -> Result<Compressio
         let reason = if batch.is_control() {
             "only the broker may write control records"
         } else {
-            "it has attribute bits that no client may set"
+            "the batch has attribute bits set that clients may not set"
         };
         return Err(BatchRejection::NotAllowed(reason));
     }
     let codec = attributes.compression().map_err(BatchRejection::Malformed)?;
     if batch.record_count() == 0 || batch.record_count().checked_sub(1) != Some(batch.last_offset_delta()) {
-        return Err(BatchRejection::NotAllowed("it does not have a record for each of its offsets"));
+        return Err(BatchRejection::NotAllowed(
+            "the batch is empty, or its record count does not match its offset range",
+        ));
     }
     if batch.producer_id().is_some() && (batch.base_sequence() < 0 || batch.producer_epoch() < 0) {
-        return Err(BatchRejection::NotAllowed("it has a producer id, but no producer epoch or sequence number"));
+        return Err(BatchRejection::NotAllowed(
+            "the batch has a producer id, but lacks a producer epoch or a sequence number",
+        ));
     }
     if batch.is_transactional() && !rules.allows_transactional {
-        return Err(BatchRejection::Unsupported("a batch of a transaction without its transactional.id"));
+        return Err(BatchRejection::Unsupported("a transactional batch that is sent without a transactional.id"));
     }
     Ok(codec)
 }

@@ -361,7 +361,7 @@ fn out_of_range_timestamps_are_reported() {
 }
 
 #[test]
-fn client_supplied_log_append_time_is_rejected_or_reset() {
+fn log_append_time_flag_set_by_client_is_rejected_or_cleared_depending_on_topic() {
     let mut bytes = rows(&[(Some("k"), NOW), (Some("k"), NOW - 5)]);
     stamp_log_append_time(&mut bytes, NOW - 7);
     let stamped = ValidationRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
@@ -438,7 +438,7 @@ fn validation_rules_follow_topic_config() {
 proptest! {
     /// Every accepted batch is fully readable, and has the size and codec that the topic requires.
     #[test]
-    fn mutated_batch_is_rejected_or_fully_valid(
+    fn randomly_mutated_batch_is_either_rejected_or_fully_valid(
         codec in 0_u8..5,
         target in proptest::option::of(0_u8..5),
         count in 1_i64..20,

@@ -22,7 +22,8 @@ pub(crate) struct HeaderScan {
     pub(crate) last: SegmentEnd,
     indexer: Indexer,
     indexes: Indexes,
-    /// The state of the index files, or `None` if the in-memory indexes do not continue them.
+    /// How much of the indexes has been written to the index files, or `None` if the in-memory indexes are not a
+    /// continuation of those files.
     files: Option<IndexFiles>,
 }
 

@@ -22,7 +22,8 @@ use crate::types::{FilePos, Offset, ReadMode};
 /// Tracks how much of the in-memory indexes has been written to the index files.
 #[derive(Debug)]
 pub(super) struct IndexFiles {
-    /// Entry counts at the last write: in the files, and in the in-memory indexes, which may lack the earliest entries.
+    /// The number of entries in the index files after the last write. `in_memory` has the counts of the in-memory
+    /// indexes at that time, which may lack the earliest entries.
     in_files: EntryCounts,
     in_memory: EntryCounts,
     /// The segment size in bytes at which the next write is due.
@@ -108,7 +109,8 @@ pub(super) fn last_indexed(
     if indexes.times.last().is_some_and(|(_, offset)| last.relative_offset < offset) {
         return Ok(None); // the process was killed between writing the two files
     }
-    // The time index can also lag: its last entry must be the maximum of everything up to the last offset entry.
+    // The time index file may lag behind the offset index file. Check that its last entry has the largest timestamp of
+    // all batches up to the last offset index entry.
     let largest = indexes.times.last();
     let from = match largest.and_then(|(_, offset)| indexes.offsets.lookup(offset).0) {
         Some(entry) => entry.file_pos,

@@ -15,7 +15,7 @@ pub(crate) struct Indexes {
 /// The state that a segment's writer needs to decide when the next index entry is due.
 #[derive(Debug)]
 pub(crate) struct Indexer {
-    /// `index.interval.bytes`.
+    /// The value of `index.interval.bytes`: the bytes of batches between two index entries.
     interval: u32,
     /// Bytes since the start of the last indexed batch, or since the start of the file.
     bytes_since: u64,
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn first_batch_gets_no_entry_and_interval_0_indexes_all_others() {
+    fn index_interval_of_zero_indexes_every_batch_except_the_first() {
         let (indexes, size) = index_batches(0, &[10, 20, 30]);
         assert_eq!(indexes.offsets.to_bytes().len(), 2 * 8);
         let position_of = |offset| indexes.offsets.lookup(offset).0.map(|entry| entry.file_pos);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn time_index_holds_running_maximum_and_gets_a_final_entry() {
+    fn time_index_records_largest_timestamp_so_far_and_gets_a_final_entry() {
         let (indexes, _) = index_batches(0, &[10, 30, 20, 25]);
         assert_eq!(indexes.times.last(), Some((30, 1)));
         let (one, _) = index_batches(1 << 20, &[10, 30, 20]);

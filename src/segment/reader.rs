@@ -23,8 +23,8 @@ use crate::types::{FilePos, Offset, Timestamp};
 pub(crate) struct SegmentReader {
     context: Arc<SegmentContext>,
     bytes: Arc<FileBytes>,
-    /// The segment's end when this reader was created. It is still current, unless the indexes were passed to the
-    /// constructor.
+    /// The segment's end when this reader was created. It stays accurate for a sealed segment. It can be outdated for
+    /// an active segment, which passes its in-memory indexes to the constructor.
     end: SegmentEnd,
     /// Loaded on the first lookup. An active segment passes its indexes to the constructor instead.
     indexes: OnceLock<Arc<Indexes>>,
@@ -41,8 +41,8 @@ const BACKGROUND_UNMAP_MIN: FilePos = 16 << 20;
 impl Drop for SegmentReader {
     fn drop(&mut self) {
         if self.bytes.is_mapped() && self.bytes.capacity() >= BACKGROUND_UNMAP_MIN {
-            // This reader's own reference is dropped right after, normally before the background thread drops the
-            // clone.
+            // Hand a clone of the map to the background thread. This reader drops its own reference right afterwards,
+            // so the background thread normally drops the last one and does the slow unmapping.
             self.context.open_files.drop_queue.defer(Arc::clone(&self.bytes));
         }
     }
@@ -237,9 +237,9 @@ impl SegmentReader {
         verify_entry.map_err(|malformed| DamageAt { file_pos, malformed }.into())
     }
 
-    /// Returns the batch of the index entry `above`, if it contains `offset`. This is a shortcut for batches that are
-    /// larger than the index interval: it avoids reading the header at `below`, which doubles the cost of a random
-    /// read. It is skipped for small batches, where it would rarely succeed.
+    /// Returns the batch that the index entry `above` points to, if that batch contains `offset`. This is a shortcut
+    /// for batches that are larger than the index interval. It avoids reading the batch header at `below`, which would
+    /// double the cost of a random read. The shortcut is not tried for small batches, where it would rarely succeed.
     #[inline]
     fn find_at_entry_above(
         &self,
@@ -373,8 +373,9 @@ impl SegmentReader {
     /// batch that has it.
     pub(super) fn largest_timestamp(&self, end: SegmentEnd) -> io::Result<Option<(Timestamp, u32)>> {
         let indexes = self.indexes()?;
-        // An active segment has no final time entry, so also scan the batches after the last index entry. Read the
-        // offset index first: a time entry that is read afterward is at least as recent, so no batch is missed.
+        // The time index of an active segment does not cover its newest batches, so also scan the batches after the
+        // last offset index entry. Read the offset index before the time index. The time index is then at least as
+        // recent, so no batch is missed.
         let mut position = indexes.offsets.last().map_or(0, |entry| entry.file_pos);
         let mut indexer = Indexer::resume(self.context.index_interval, indexes, end.file_pos);
         let mut headers = self.headers(end);

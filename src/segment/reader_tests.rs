@@ -51,17 +51,17 @@ fn assert_spans(len: usize, budget: impl Fn(&BatchHeader) -> usize) {
 }
 
 #[test]
-fn read_range_covers_fetch_of_small_batches() {
+fn estimated_file_range_covers_all_bytes_fetched_from_small_batches() {
     assert_spans(100, |batch| batch.size());
 }
 
 #[test]
-fn read_range_covers_fetch_of_large_batches() {
+fn estimated_file_range_covers_all_bytes_fetched_from_large_batches() {
     assert_spans(1 << 20, |batch| batch.size());
 }
 
 /// A fetch returns the whole first batch, however few bytes were requested.
 #[test]
-fn read_range_covers_whole_first_batch() {
+fn estimated_file_range_covers_whole_first_batch_of_a_one_byte_fetch() {
     assert_spans(6000, |_| 1);
 }

@@ -26,7 +26,7 @@ pub(crate) struct ScanResult {
     /// Why the scan stopped before the end of the file; `None` if it did not.
     pub(crate) damage: Option<Damage>,
     /// The position after which the file has only zeros. It is never before `valid_end`, even if the last valid batch
-    /// ends in zeros, but it can lie inside an invalid batch.
+    /// ends in zeros. It can lie inside an invalid batch.
     pub(crate) data_end: FilePos,
 }
 
@@ -304,8 +304,8 @@ fn ends_in_preallocated_tail(file: &dyn DiskFile, result: &ScanResult) -> io::Re
 /// Size of a sector, which every device writes atomically.
 const SECTOR: u64 = 512;
 
-/// Minimum number of trailing zeros that count as missing data. A record without headers ends in one zero, and an
-/// integer value can end in seven.
+/// Minimum number of zero bytes at the end of an invalid batch that indicate a torn write. Fewer can be real data: a
+/// record without headers ends in one zero byte, and an integer value can end in seven.
 const MISSING_MIN: u64 = 8;
 
 /// A reusable buffer for a part of the file.
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn data_end_is_after_last_nonzero_byte() {
+    fn scan_reports_end_of_data_right_after_last_nonzero_byte() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         let len = 3 * CHUNK_LEN as FilePos;
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn search_gives_up_after_too_many_candidate_headers() {
+    fn search_for_valid_batch_after_damage_gives_up_after_too_many_false_headers() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         let mut header = [0; HEADER_LEN];
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_in_the_body_is_found() {
+    fn scan_detects_a_flipped_bit_in_any_checksummed_byte_of_a_batch() {
         let good = batch(0, b"value");
         for position in 17..good.len() {
             let mut bytes = good.clone();

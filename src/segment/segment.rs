@@ -26,9 +26,9 @@ pub(crate) struct Segment {
     pub(super) context: SegmentContext,
     /// The end of the written batches. The writer advances it after writing the bytes and their index entries.
     pub(super) written: CachePadded<AtomicSegmentEnd>,
-    /// The end of what readers may see. It equals `written`, or lags while a sync is pending, and is advanced by the
-    /// thread that moves the high watermark. Each end has its own cache line, because readers poll this one while the
-    /// writer moves the other.
+    /// The end of the batches that readers may see. It equals `written`, or lags behind while a sync is pending, and is
+    /// advanced by the thread that moves the high watermark. `visible` and `written` are on separate cache lines,
+    /// because readers poll `visible` while the writer updates `written`.
     visible: CachePadded<AtomicSegmentEnd>,
     /// The bytes and indexes, while the segment is open. Changed under the `files` lock. A stale value is harmless,
     /// because it shows the same bytes.
@@ -57,7 +57,8 @@ pub(super) struct SegmentFiles {
     inode: Option<u64>,
     /// Whether the segment was removed. Its file names may now belong to another segment.
     removed: bool,
-    /// A copy of `removed` that the evictable descriptor checks when it reopens the `.log` file.
+    /// A copy of the `removed` flag that is shared with the segment's file handle. The handle checks it before it
+    /// reopens the `.log` file after an eviction.
     retired: Arc<AtomicBool>,
     /// The token shared by all live readers of the segment.
     readers: Weak<ReaderToken>,
@@ -106,7 +107,7 @@ pub(crate) struct SegmentContext {
     pub(crate) dir: Arc<Path>,
     /// The base offset, which names the segment's files. No record in the segment has a smaller offset.
     pub(crate) base: Offset,
-    /// `index.interval.bytes`.
+    /// The value of `index.interval.bytes`: the bytes of batches between two index entries.
     pub(crate) index_interval: u32,
     /// Compaction may have left offset gaps below this offset. From here on, batches are contiguous.
     pub(crate) gaps_below: Offset,
@@ -311,14 +312,15 @@ impl Segment {
         let weak: Weak<Segment> = Arc::downgrade(self);
         let open_files = &self.context.open_files;
         let is_mapped = self.reader.load().as_ref().is_none_or(|reader| reader.is_mapped());
-        // A segment that could not be mapped uses a descriptor, so it counts against that limit.
+        // A segment that could not be memory-mapped keeps a file descriptor open instead, so it counts against the
+        // limit on descriptors.
         let queue =
             if is_mapped || open_files.read_mode == ReadMode::Pread { &open_files.maps } else { &open_files.handles };
         queue.register(weak);
     }
 
-    /// Registers the map of [`open_active_reader`](Segment::open_active_reader) for eviction. Call it after releasing the `files`
-    /// lock.
+    /// Registers the memory map that [`open_active_reader`](Segment::open_active_reader) created, so that it can be
+    /// evicted when too many maps are open. Call this after releasing the `files` lock.
     fn register_active_reader(&self, active: &Arc<ActiveFile>) {
         let weak: Weak<ActiveFile> = Arc::downgrade(active);
         self.context.open_files.active_maps.register(weak);
@@ -408,7 +410,8 @@ impl Segment {
         let end = SegmentEnd { offset: header.next_offset(), file_pos: file_pos + batch.len() as FilePos };
         written.file.publish(end.file_pos);
         self.written.set(self.base(), end);
-        // A plain store is safe: a concurrent sync can only publish an end that is not beyond this one.
+        // Storing the visible end unconditionally is safe, because a concurrent sync can only publish an end that is
+        // not beyond this one.
         self.visible.set(self.base(), end);
         true
     }
@@ -686,7 +689,8 @@ impl SegmentContext {
     /// validated before use and rebuilt if missing.
     pub(crate) fn write_indexes(&self, indexes: &Indexes) {
         let create = |file| self.disk.open(&self.path(file), OpenMode::Create);
-        // The offset index is emptied first and filled last, so a kill never leaves it ahead of the time index.
+        // The offset index file is emptied first and filled last, so that a process kill never leaves it with newer
+        // entries than the time index file.
         let _ = create(SegmentFile::OffsetIndex).and_then(|offsets| {
             create(SegmentFile::TimeIndex)?.write_at(&indexes.times.to_bytes(), 0)?;
             offsets.write_at(&indexes.offsets.to_bytes(), 0)

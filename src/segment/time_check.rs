@@ -11,7 +11,8 @@ use super::headers::{HeaderReader, ignore_damage};
 use super::indexes::Indexes;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
-/// Bytes of a segment that are checked when its indexes are loaded, in addition to the first span and the longest span.
+/// Bytes of a segment whose batch headers are compared with the time index when the indexes are loaded. The batches
+/// before the first entry, and those in the longest interval between entries, are checked in addition.
 const CHECK_BUDGET_BYTES: u64 = 256 << 10;
 
 /// Consecutive batches of a segment.
@@ -50,15 +51,17 @@ impl BatchSpan {
             }
             file_pos += batch.size() as FilePos;
         }
-        // The rest is corrupt. Rebuilding the indexes would only lose the entries that lead past the corruption.
+        // The remaining batches are corrupt, so accept the index. Rebuilding it would only lose the entries that let
+        // readers skip past the corruption.
         Ok(true)
     }
 }
 
-/// Returns whether the time index lacks no entry before its last one.
+/// Returns whether no entry is missing from the time index before its last entry.
 ///
-/// Reads the span before the first entry, then the spans between entries from the longest down, until [`CHECK_BUDGET_BYTES`] is used up.
-/// Entries are lost as a run, which makes their span a long one. `verify` reads all spans.
+/// Checks the batches before the first entry, and then the spans of batches between entries, longest first, until
+/// [`CHECK_BUDGET_BYTES`] is used up. Lost entries are consecutive, so they leave a long span. The `verify` command
+/// checks all spans.
 pub(super) fn is_complete(indexes: &Indexes, base: Offset, headers: &mut HeaderReader<'_>) -> io::Result<bool> {
     let position = |relative| indexes.offsets.lookup(relative).0.map_or(0, |entry| entry.file_pos);
     let mut entries = indexes.times.entries();
@@ -70,7 +73,8 @@ pub(super) fn is_complete(indexes: &Indexes, base: Offset, headers: &mut HeaderR
     let (mut from, mut spans) = (position(through), Vec::new());
     for entry in entries {
         let to = position(entry.1);
-        // The writer adds a time entry with every offset entry, unless the maximum has not changed.
+        // The writer adds a time index entry with every offset index entry, unless the largest timestamp has not
+        // changed. So time entries can be missing only from a span that contains offset entries.
         if indexes.offsets.entry_from(from.saturating_add(1)).is_some_and(|next| next.file_pos < to) {
             spans.push((to - from, BatchSpan { from, through: entry.1 }, entry));
         }

@@ -9,9 +9,9 @@ pub(super) const ENTRY_LEN: usize = 12;
 /// Number of trailing entries that are searched first, like the 8192-byte warm section of Kafka's `AbstractIndex`.
 const WARM_ENTRIES: usize = 8192 / ENTRY_LEN;
 
-/// A list of (timestamp, relative offset) entries, as in Kafka's `TimeIndex`. The timestamp is the largest of all
-/// batches up to the time of the entry, and the offset is the last offset of the first batch that has it. Timestamps
-/// strictly increase.
+/// A list of (timestamp, relative offset) entries, as in Kafka's `TimeIndex`. Each entry holds the largest timestamp
+/// that the segment had when the entry was added, and the last offset of the first batch with that timestamp.
+/// Timestamps strictly increase.
 #[derive(Debug, Default)]
 pub(super) struct TimeIndex {
     timestamps: EntryList,

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 
 /// The two files that are locked in a data directory: the dedicated lock file, and a marker file that is never
-/// rewritten. If a user mistakes the lock file for a leftover and deletes it, the lock on the marker file still
-/// excludes other processes.
+/// rewritten. If a user believes the lock file to be stale and deletes it, the lock on the marker file still excludes
+/// other processes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockFiles {
     pub(crate) lock: &'static str,

@@ -35,8 +35,9 @@ enum MarkerState {
 }
 
 impl RunningMarker {
-    /// Creates the marker file in `dir`. All existing data in `dir` must already match the device or be covered by a
-    /// marker that was trusted. Does nothing if the file system provides no identity that a later open could verify.
+    /// Creates the marker file in `dir`, which lets the next open trust the page cache after a process kill. All
+    /// existing data in `dir` must already match the device, or have been covered by the previous process's valid
+    /// marker. Does nothing if the file system provides no file identity that a later open could verify.
     pub(crate) fn create(&self, disk: &Arc<dyn Disk>, dir: &Path) {
         let mut state = self.0.lock();
         if matches!(*state, MarkerState::Removed) || disk.cache_identity(dir).is_none() {
@@ -109,14 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn marker_is_trusted_only_once() {
+    fn running_marker_file_is_trusted_only_by_the_first_open_that_finds_it() {
         let Some((dir, _mark)) = dir_with_marker() else { return };
         assert!(take(dir.path()));
         assert!(!take(dir.path()), "the first call should have deleted the marker");
     }
 
     #[test]
-    fn removed_marker_is_not_trusted_or_recreated() {
+    fn removed_running_marker_file_is_neither_trusted_nor_recreated() {
         let Some((dir, mark)) = dir_with_marker() else { return };
         mark.remove();
         assert!(!dir.path().join(RUNNING).exists() && !take(dir.path()));
@@ -129,7 +130,7 @@ mod tests {
 
     /// Changing a digit simulates a reboot, a remount, or a different device, inode or creation time.
     #[test]
-    fn marker_with_any_changed_digit_is_not_trusted() {
+    fn running_marker_file_with_any_changed_digit_is_not_trusted() {
         for at in 0.. {
             let Some((dir, _mark)) = dir_with_marker() else { return };
             let path = dir.path().join(RUNNING);
@@ -150,7 +151,7 @@ mod tests {
     /// The copy keeps the content and the modification time. It is also tried at the original path, where it may reuse
     /// the original's inode numbers.
     #[test]
-    fn copied_marker_is_not_trusted() {
+    fn copy_of_running_marker_file_is_not_trusted() {
         for at_same_path in [false, true] {
             let Some((dir, _mark)) = dir_with_marker() else { return };
             let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn marker_that_cannot_be_deleted_is_not_trusted() {
+    fn running_marker_file_that_cannot_be_deleted_is_not_trusted() {
         let Some((dir, _mark)) = dir_with_marker() else { return };
         let disk = super::super::FaultyDisk::default();
         *disk.faults().next_remove.lock() = Some(io::ErrorKind::Other);

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_and_dropped_future_leave_no_registration() {
+    fn waiter_is_unregistered_after_timeout_and_after_its_future_is_dropped() {
         let flag = Arc::<Flag>::default();
         assert_eq!(flag.wait_timeout(Duration::ZERO), None);
         assert_eq!(flag.waiters.count(), 0);

@@ -17,7 +17,7 @@ pub(crate) struct Deadlines {
 #[derive(Debug)]
 struct DeadlinesState {
     queue: DueQueue<Weak<DeadlineTicket>>,
-    /// The queue length at which entries with dropped tickets are pruned.
+    /// The queue length at which cancelled deadlines, whose tickets were dropped, are removed from the queue.
     prune_at: usize,
 }
 
@@ -25,7 +25,7 @@ struct DeadlinesState {
 #[derive(Debug)]
 pub(crate) struct DeadlineTicket(Arc<Waiter>);
 
-/// The minimum value of `prune_at`.
+/// The smallest queue length at which cancelled deadlines are removed from the queue.
 const PRUNE_MIN: usize = 64;
 
 impl Deadlines {

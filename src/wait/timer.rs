@@ -26,7 +26,7 @@ struct TimerState {
     tasks: HashMap<TaskId, TimerEntry>,
     /// The scheduled tasks, earliest first. Each task has at most one entry.
     schedule_order: BTreeSet<(Instant, TaskId)>,
-    /// The number of tasks at which dropped tasks are pruned.
+    /// The number of registered tasks at which the entries of dropped tasks are removed.
     prune_at: usize,
     has_thread: bool,
     stopped: bool,
@@ -41,7 +41,7 @@ struct TimerEntry {
 /// The address of a task. It is unique, because the timer's `Weak` keeps the allocation from being reused.
 type TaskId = usize;
 
-/// The minimum value of `prune_at`.
+/// The smallest number of registered tasks at which the entries of dropped tasks are removed.
 const PRUNE_MIN: usize = 64;
 
 /// The delay before a task that panicked runs again. Such a task has not returned its next due time.

@@ -21,8 +21,8 @@ use crate::sync::{Arc, AtomicI64, AtomicUsize, Condvar, Mutex, Ordering, fence};
 pub(crate) struct Waiter {
     state: Mutex<WaiterState>,
     woken: Condvar,
-    /// The total progress, across all lists, that is still needed before the waiter is woken. [`Waiters::wake`]
-    /// decrements it.
+    /// How much further the counters that this waiter waits on must advance in total before it is woken.
+    /// [`Waiters::wake`] decrements it.
     remaining: AtomicI64,
     /// The number of list entries that refer to this waiter. The waiting thread increments it, and it is decremented
     /// under a list's lock. A stale value is too large, which only costs a scan of the list.
@@ -154,12 +154,13 @@ pub(crate) struct Waiters {
 struct WaiterEntry {
     /// The counter value that triggers this entry.
     target: i64,
-    /// If set, the progress is added to the waiter's total across lists. Otherwise the waiter is woken directly.
+    /// If set, reaching the target only adds to the waiter's total progress over several counters. Otherwise it wakes
+    /// the waiter directly.
     is_cumulative: bool,
     waiter: Arc<Waiter>,
 }
 
-/// The nearest target of an empty list.
+/// The value of the smallest target while no waiter is registered.
 const NO_TARGET: i64 = i64::MAX;
 
 /// The target of a waiter that only `wake_all` wakes. It differs from [`NO_TARGET`] so that the list [is not

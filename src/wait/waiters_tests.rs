@@ -34,7 +34,7 @@ fn removed_waiter_is_not_woken() {
 }
 
 #[test]
-fn progress_is_summed_across_lists_and_wakes_once() {
+fn waiter_is_woken_once_when_combined_progress_of_two_counters_reaches_its_total() {
     let (a, b) = (Waiters::default(), Waiters::default());
     let waiter = Arc::new(Waiter::default());
     waiter.expect_progress(100);
@@ -68,7 +68,7 @@ fn waiter_without_target_is_woken_only_by_wake_all() {
 }
 
 #[test]
-fn interruption_is_reported_once() {
+fn interrupt_flag_of_waiter_is_cleared_when_it_is_read() {
     let waiter = Waiter::default();
     waiter.interrupt();
     assert!(is_woken(&waiter) && waiter.take_interruption() && !waiter.take_interruption());
@@ -134,7 +134,7 @@ fn waiters_with_equal_targets_are_woken_in_registration_order() {
 }
 
 #[test]
-fn list_stays_sorted_across_additions_and_removals() {
+fn waiter_list_stays_sorted_by_target_across_additions_and_removals() {
     let waiters = Waiters::default();
     let added: Vec<_> = (0..200_i64).map(|number| (number * 77 % 100, Arc::new(Waiter::default()))).collect();
     let cumulative = Arc::new(Waiter::default());

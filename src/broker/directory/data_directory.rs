@@ -210,7 +210,7 @@ mod tests {
         broker.engine().topics.check_directory_not_replaced();
         let error = send(&broker).unwrap_err();
         let cause = std::error::Error::source(&error).map(ToString::to_string);
-        assert!(cause.is_some_and(|cause| cause.contains("its records are in")), "{error:?}");
+        assert!(cause.is_some_and(|cause| cause.contains("with the records is now at")), "{error:?}");
         assert!(broker.close().is_err());
         assert_eq!(fs::read_dir(&data).unwrap().count(), 0);
     }

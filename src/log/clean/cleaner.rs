@@ -71,7 +71,7 @@ impl From<Malformed> for CleanerAbort {
     }
 }
 
-/// Exclusive access to a log for one run of compaction, or for one removal of finished jobs.
+/// Exclusive access to a log for one compaction run, or for one pass that removes the finished jobs from a queue's log.
 pub(in crate::log) struct Cleaner<'a> {
     pub(super) log: &'a Log,
     _busy: RankedGuard<'a, ()>,

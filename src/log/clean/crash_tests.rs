@@ -77,7 +77,7 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
 
 /// The next compaction must write the checkpoint again before it creates offset gaps.
 #[test]
-fn failed_checkpoint_write_does_not_allow_offset_gaps() {
+fn compaction_creates_no_offset_gaps_unless_checkpoint_allowing_them_was_written() {
     let mut bad = Vec::new();
     for changes in 0..40 {
         let dir = tempfile::tempdir().unwrap();
@@ -109,7 +109,7 @@ fn failed_checkpoint_write_does_not_allow_offset_gaps() {
 
 /// The log rolls in the middle of a compaction run.
 #[test]
-fn checkpoint_during_compaction_does_not_cover_unsealed_segments() {
+fn checkpoint_written_during_compaction_does_not_mark_newly_rolled_segments_sealed() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     append_hundred_values(&log);
@@ -127,7 +127,7 @@ fn checkpoint_during_compaction_does_not_cover_unsealed_segments() {
 }
 
 #[test]
-fn read_only_log_ignores_preallocated_tail_after_roll_during_compaction() {
+fn read_only_log_ignores_preallocated_zeros_of_segment_rolled_during_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let config = config().internal_segment_bytes(200_000).preallocate(true);
     let log = open(dir.path(), config.clone());

@@ -22,13 +22,15 @@ use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 /// The state that decides which records are retained, carried from the first segment of a run to the last.
 pub(super) struct RecordFilter {
     key_scan: KeyScan,
-    /// If set, exactly these offsets are retained, regardless of keys and tombstones.
+    /// If set, the filter retains exactly these offsets, the unfinished jobs of a queue, regardless of keys and
+    /// tombstones.
     unfinished: Option<UnfinishedOffsets>,
     /// The sorted offsets of the dirty records to retain, relative to the first dirty offset.
     retained_offsets: Vec<u32>,
-    /// Number of retained offsets that precede the current batch.
+    /// Index into `retained_offsets`: the number of its entries that precede the batch being filtered.
     retained_cursor: usize,
-    /// The ordinal of the next record, if the keys were spilled to a file.
+    /// The ordinal (the position in the log, counted in records) of the next record. Used only if the keys did not fit
+    /// into memory and were spilled to a file.
     next_ordinal: u32,
     now: Timestamp,
     /// Tombstones whose delete horizon is not after this time are removed.
@@ -50,7 +52,7 @@ struct PositionedBatch<'a> {
 }
 
 impl RecordFilter {
-    /// Returns the end (exclusive) of the offsets that the first pass has scanned.
+    /// Returns the end (exclusive) of the offsets whose keys the first pass of compaction has scanned.
     pub(super) fn end(&self) -> Offset {
         self.key_scan.end
     }
@@ -89,8 +91,8 @@ impl RecordFilter {
         self.retained_offsets.get(self.retained_cursor).is_some_and(|survivor| *survivor <= last)
     }
 
-    /// Returns whether no later record has the same key. `ordinal` is the record's number in the log, which is used
-    /// only with spilled keys.
+    /// Returns whether no later record has the same key. `next_ordinal` is the record's position in the log, counted in
+    /// records. It is used only if the keys were spilled to a file.
     fn is_latest(&mut self, record: &Record<'_>, next_ordinal: u32) -> bool {
         let Some(key) = record.key() else { return false }; // records without a key are dropped
         if let Some(superseded) = &self.key_scan.superseded {
@@ -243,7 +245,8 @@ impl Cleaner<'_> {
             Ok(ControlFlow::Continue(()))
         })?;
         if is_cold {
-            // The segment was not cached before, so leave the page cache to readers at the end of the log.
+            // The segment was not in the page cache before compaction read it. Evict it again, to leave the cache to
+            // readers at the end of the log.
             let _ = file.drop_cache();
         }
         Ok(())
@@ -309,8 +312,8 @@ impl Cleaner<'_> {
         } else {
             self.log.aborted_transactions.disposition(self.log, batch)?
         };
-        // Aborted records are dropped even beyond the scanned range, because a rewritten segment has no transaction
-        // index.
+        // Drop aborted records even beyond the range whose keys were scanned, because a rewritten segment has no
+        // transaction index that would mark them as aborted.
         if disposition == BatchDisposition::Undecided
             || (disposition == BatchDisposition::Committed && filter.end() <= batch.base_offset())
         {
@@ -321,12 +324,14 @@ impl Cleaner<'_> {
         if batch.is_transactional() && !batch.is_control() {
             filter.in_transaction.extend(batch.producer_id());
         }
-        // An empty batch keeps its timestamp only if it is a producer's last one. Kafka searches a single segment for a
-        // timestamp, so a timestamp without a record would hide later records from that search.
+        // A batch that loses all its records keeps its timestamp only if it is a producer's last batch. Kafka's lookup
+        // by timestamp searches only one segment. If a timestamp without a record led it to this segment, it would miss
+        // the matching records in later segments.
         let without_time = is_last.then_some(NO_TIMESTAMP);
         let thinning = FilterOptions {
             keeps_header: if filter.is_last_of_producer(batch) { Some(batch.max_timestamp()) } else { without_time },
-            // Beyond the scanned range, it is not yet known which tombstones are retained, so they get no horizon.
+            // Set a delete horizon only within the range whose keys were scanned. Beyond that range, it is not yet
+            // known which tombstones are retained.
             horizon: (batch.last_offset() < filter.end() && (filter.unfinished.is_none() || batch.is_control()))
                 .then_some(filter.delete_horizon),
             is_obsolete_marker: is_marker_of_nothing,

@@ -20,18 +20,22 @@ use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, Timestamp};
 
-/// A segment that keeps at most this many bytes is merged into an adjacent rewrite, so that remnants do not accumulate.
+/// A segment that would retain at most this many bytes is merged into the rewrite of an adjacent segment, so that tiny
+/// segments do not accumulate.
 const REMNANT_BYTES: u64 = 64 << 10;
 
-/// Segments are merged until the result has this size. It fits into the part of the default reserve that a rewrite may use.
+/// Adjacent segments are merged until the result has this size in bytes. A segment of this size fits into the part of
+/// the default disk space reserve that a rewrite may use.
 const MERGED_BYTES: u64 = 256 << 10;
 
-/// The offsets of a log that at least one share group has not durably finished.
+/// The offsets of a queue's log whose records at least one share group has not finished processing, according to its
+/// durable state.
 #[derive(Clone, Debug)]
 pub(crate) struct UnfinishedOffsets {
     /// The ranges, which are sorted, disjoint and not adjacent.
     ranges: Arc<[Range<Offset>]>,
-    /// The value of [`Log::share_rewinds`] before the groups were inspected.
+    /// The value of [`Log::share_rewinds`], the count of share group starts and resets, before the ranges were
+    /// computed. If the count has changed since, the ranges are outdated.
     pub(in crate::log) rewinds: u64,
 }
 
@@ -66,7 +70,7 @@ impl UnfinishedOffsets {
     }
 }
 
-/// How much a rewrite must gain to be worth its I/O.
+/// The reason for reclaiming disk space, which determines how much a segment rewrite must free to be worth its I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReclaimUrgency {
     /// The periodic retention check.
@@ -95,8 +99,8 @@ pub(super) struct RewriteEstimate {
     has_transactions: bool,
 }
 
-/// The last estimate for each segment, by base offset, with the segment size and the number of unfinished offsets at
-/// that time.
+/// A cache of the latest rewrite estimate for each segment, keyed by base offset. Each estimate is stored with the
+/// segment size and the number of unfinished offsets that it was computed from.
 pub(super) type RewriteEstimates = HashMap<Offset, ((FilePos, Offset), RewriteEstimate)>;
 
 /// Adjacent segments that are rewritten into one.
@@ -175,7 +179,8 @@ impl FinishedJobRemoval<'_> {
         {
             self.record_failure(error.into());
         }
-        // Only segments below the high watermark can be rewritten, and that may wait for a sync.
+        // Only segments below the high watermark can be rewritten, and the high watermark may not advance until the log
+        // is synced.
         let active_base = log.view.load().active().base();
         if let Err(error) = log.sync_to(active_base).and_then(|()| log.seal_rolled()) {
             self.record_failure(error.into());
@@ -338,7 +343,8 @@ impl FinishedJobRemoval<'_> {
     fn rewrite(&mut self, group: &SegmentGroup, filter: &mut RecordFilter) -> std::result::Result<(), CleanerAbort> {
         let log = self.log;
         let (Some(first), Some(last)) = (group.segments.first(), group.segments.last()) else { return Ok(()) };
-        // A share group that starts or is reset meanwhile needs records that count as finished here.
+        // If a share group starts or is reset during the rewrite, it may need records that this rewrite treats as
+        // finished, so check that none has.
         let is_current = |_| log.share_rewinds() == self.unfinished.rewinds;
         let mut output = CleanerOutput::new(self.cleaner, first, &is_current);
         for segment in &group.segments {
@@ -376,7 +382,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlapping_ranges_count_once() {
+    fn offsets_in_overlapping_unfinished_ranges_are_counted_once() {
         let unfinished = UnfinishedOffsets::new(vec![20..Offset::MAX, 3..6, 4..5, 6..8, 12..13, 25..Offset::MAX], 0);
         assert_eq!(unfinished.start(), 3);
         let expected = |offset| matches!(offset, 3..8 | 12 | 20..);

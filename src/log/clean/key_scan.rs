@@ -21,7 +21,8 @@ pub(super) struct KeyScan {
     pub(super) end: Offset,
     /// Bytes that were read.
     pub(super) bytes: u64,
-    /// Replaces the offset map if the keys did not fit into memory. `first_dirty` then equals `end`.
+    /// The records that a later record with the same key supersedes. Used instead of the offset map if the keys did not
+    /// fit into memory; `first_dirty` then equals `end`.
     pub(super) superseded: Option<SupersededRecords>,
 }
 
@@ -96,7 +97,8 @@ impl Cleaner<'_> {
     ) -> Result<Option<KeyScan>, CleanerAbort> {
         let view = self.log.view.load_full();
         let Some(first) = view.segments().first() else { return Ok(None) };
-        // No `.cleaned` file exists yet, so the name is free, and the next open deletes the file if a crash leaves it.
+        // Use the name of a `.cleaned` file for the temporary key file. No such file exists yet, and if a crash leaves
+        // it behind, the next open deletes it.
         let path = with_suffix(&self.log.context.segment(first.base()).path(SegmentFile::Log), CLEANED);
         let Ok(mut keys) = SpilledKeys::create(&*self.log.context.disk, &path, memory) else { return Ok(None) };
         let (mut end, mut bytes, mut decompressor) = (cleanable.end, 0, Decompressor::default());

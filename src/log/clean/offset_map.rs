@@ -73,7 +73,8 @@ pub(super) struct OffsetMapFull(pub(super) Offset);
 impl OffsetMap {
     /// Creates a map for offsets from `first` on. It uses at most `bytes` of memory, but always has space for one key.
     pub(super) fn new(first: Offset, bytes: usize, load_factor: f64) -> Self {
-        // The last table is twice as large as the previous one, and both exist during rehashing.
+        // The largest table gets two thirds of the memory, because during rehashing it coexists with the previous
+        // table, which is half its size.
         let slots_max = (bytes / SLOT_LEN / 3 * 2).max(2);
         let doublings = (slots_max / SLOTS_MIN).checked_ilog2().unwrap_or(0);
         let slots_max = slots_max >> doublings << doublings;
@@ -95,7 +96,8 @@ impl OffsetMap {
     /// Adds a key whose offset is larger than all earlier ones. Lookups may not see it until
     /// [`flush_pending`](OffsetMap::flush_pending) is called.
     pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> Result<(), OffsetMapFull> {
-        // An offset whose distance does not fit into a `u32` is left for the next run.
+        // An offset that is too far above the map's first offset to fit into a `u32` is left for the next compaction
+        // run.
         let Some(relative) = u32::try_from(offset - self.first).ok().and_then(|relative| relative.checked_add(1))
         else {
             self.flush_pending()?;
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn offset_beyond_u32_distance_is_rejected() {
+    fn offset_more_than_u32_max_above_first_offset_of_map_is_rejected() {
         let (mut map, far) = (OffsetMap::new(7, 1 << 20, 0.9), 7 + Offset::from(u32::MAX));
         map.put(b"near", 8).unwrap();
         map.put(b"far", far - 1).unwrap();

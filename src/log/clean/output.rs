@@ -9,14 +9,15 @@ use crate::segment::{ReplacementSegment, Segment, SegmentFile};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset};
 
-/// The new segments that replace a group. There is only one, unless it would become too large.
+/// The new segments that replace a group of segments during compaction. There is only one new segment, unless it would
+/// become too large.
 pub(super) struct CleanerOutput<'a> {
     cleaner: &'a Cleaner<'a>,
     throttle: &'a CleanerThrottle<'a>,
     /// The first segment of the group.
     first: &'a Arc<Segment>,
-    /// The length of the unchanged prefix of the first segment, which has not been copied yet. `None` once the output
-    /// differs.
+    /// Length in bytes of the prefix of the first input segment that compaction has left unchanged so far. That prefix
+    /// is copied only when the output first differs from the input, and this field then becomes `None`.
     unchanged_len: Option<FilePos>,
     /// Whether to drop the output from the page cache, because none of the input was cached.
     pub(super) is_cold: bool,
@@ -67,8 +68,8 @@ impl<'a> CleanerOutput<'a> {
         self.skip()?;
         let has_room = |replacement: &ReplacementSegment| replacement.fits(batch.size(), batch.last_offset());
         if !self.replacements.last().is_some_and(has_room) {
-            // Each new segment starts where the previous one ends, because recovery treats a replacement that leaves a
-            // gap as stale.
+            // Start each new segment where the previous one ends, because recovery treats replacement segments with an
+            // offset gap between them as outdated.
             let base = self.end;
             let replacement = ReplacementSegment::create(
                 self.cleaner.log.new_segment_context(base),

@@ -65,7 +65,8 @@ impl SpilledKeys {
         let slots = memory.bytes / 2 / SLOT_LEN;
         let buckets = slots.clamp(1, BUCKETS_MAX);
         let (bits_bytes, map_bytes) = (memory.bytes / 8 * 3, memory.bytes / 8 * 3);
-        // The maps could hold twice as many keys if the buckets were filled evenly.
+        // Estimate conservatively, because keys are spread unevenly over the buckets. With an even spread, the maps
+        // could hold twice as many keys.
         let keys_max = (map_bytes / SLOT_LEN / 3) as f64 * memory.load_factor * buckets as f64;
         let count_max = u32::try_from(bits_bytes.saturating_mul(8)).unwrap_or(u32::MAX - 1).min(keys_max as u32);
         let file = disk.open(path, OpenMode::Create)?;
@@ -85,7 +86,7 @@ impl SpilledKeys {
         })
     }
 
-    /// Records that the following records belong to the segment at `base`.
+    /// Notes that the keys added from now on come from the segment with base offset `base`.
     pub(super) fn begin_segment(&mut self, base: Offset) {
         self.segments.push((base, self.count));
     }

@@ -13,13 +13,14 @@ pub(in crate::log) struct CleanerState {
     /// All offsets below this one have been compacted. Set by the cleaner after it has replaced the last segment of a
     /// run.
     offset: AtomicI64,
-    /// Whether compaction must stop. Set when the log is about to be closed or abandoned, and never cleared.
+    /// Whether compaction must stop. Set when the log is about to be closed or deleted, and never cleared.
     stopped: AtomicBool,
     /// Held for the duration of a compaction run.
     busy: RankedMutex<()>,
-    /// The thread that holds `busy`, or held it last.
+    /// The thread that holds the compaction lock `busy`, or held it last.
     cleaner_thread: Mutex<Option<ThreadId>>,
-    /// Cached estimates for removing finished jobs. Locked only by the thread that holds `busy`.
+    /// Cached estimates of how much space removing the finished jobs from each segment would free. Locked only by the
+    /// thread that holds the compaction lock `busy`.
     estimates: Mutex<RewriteEstimates>,
 }
 
@@ -63,9 +64,9 @@ impl CleanerState {
         self.stopped.store(true, Ordering::Release);
     }
 
-    /// Like [`request_stop`](CleanerState::request_stop), but also waits for the current run to stop. Does not wait if
-    /// the calling thread is the cleaner itself, which happens when a waker that runs during throttling drops the last
-    /// handle of the broker.
+    /// Like [`request_stop`](CleanerState::request_stop), but also waits for the current compaction run to stop. Does
+    /// not wait if the calling thread is the cleaner itself. That happens if the cleaner's throttle callback invokes a
+    /// waker, and the waker drops the last handle of the broker.
     pub(in crate::log) fn stop(&self) {
         self.request_stop();
         let busy = self.busy.try_lock();

@@ -82,8 +82,9 @@ impl Cleaner<'_> {
         group.iter().all(|segment| view.segments().iter().any(|known| Arc::ptr_eq(known, segment)))
     }
 
-    /// Commits a replacement by renaming its files to `.swap`. The file with the smallest base offset is the commit
-    /// point: while it is still `.cleaned`, recovery discards all of them.
+    /// Commits a segment replacement by renaming its new files from `.cleaned` to `.swap`. Renaming the file with the
+    /// smallest base offset is the commit point: while that file is still named `.cleaned`, recovery discards all the
+    /// new files.
     fn commit(&self, bases: &[Offset]) -> io::Result<()> {
         let disk = &*self.log.context.disk;
         let sync = || disk.sync_dir(&self.log.context.dir, SyncPoint::CleanedSegmentName);
@@ -165,8 +166,9 @@ pub(in crate::log) fn complete_swaps(log: &Log) -> Result<()> {
         let ranges: Vec<_> = swapped.iter().map(|segment| segment.base()..segment.written().offset).collect();
         for name in covered_files(&disk.names(dir)?, &ranges) {
             let path = dir.join(name);
-            // Closing the last handle waits until the blocks are freed, which takes a second per gigabyte on some
-            // disks.
+            // Closing the last handle of a deleted file blocks until its disk blocks are freed, which takes a second
+            // per gigabyte on some disks. Open the file before deleting it, so that the close can happen in the
+            // background.
             let content = disk.open(&path, OpenMode::Read);
             disk.remove_file(&path)?;
             if let Some(content) =

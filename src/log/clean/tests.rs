@@ -143,7 +143,7 @@ fn compaction_writes_nothing_if_no_record_is_removed() {
 
 /// The first append after the reopen rolls the segment, which was already durable.
 #[test]
-fn segment_synced_by_close_is_compacted_after_roll() {
+fn segment_active_at_close_is_compacted_once_it_has_rolled() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     (0..3).for_each(|_| put(&log, "key", &"x".repeat(50)));
@@ -174,7 +174,7 @@ fn tombstone_is_removed_only_after_delete_retention() {
 }
 
 #[test]
-fn tiny_offset_map_makes_progress_over_several_runs() {
+fn compaction_with_tiny_offset_map_makes_progress_over_several_runs() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     for round in 0..4 {
@@ -198,7 +198,7 @@ fn tiny_offset_map_makes_progress_over_several_runs() {
 /// With spilling, the log is read three times regardless of the number of keys, and the result equals that of a run
 /// with enough memory.
 #[test]
-fn spilled_keys_give_same_result_as_in_memory_map() {
+fn compaction_with_keys_spilled_to_disk_gives_same_result_as_in_memory() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [enough, little] = [MEMORY, CleanerMemory { bytes: 10_000, load_factor: 0.9 }];
     let left = [(&dirs[0], enough), (&dirs[1], little)].map(|(dir, memory)| {
@@ -252,7 +252,7 @@ fn corrupt_batch_aborts_compaction_without_changing_files() {
 
 #[test]
 #[cfg_attr(any(not(unix), thalweg_portable), ignore = "segments are not memory-mapped on this platform")]
-fn held_slices_survive_compaction_and_readers_miss_no_key() {
+fn fetched_slices_stay_readable_during_compaction_and_readers_miss_no_key() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     let all = append_hundred_values(&log);
@@ -304,7 +304,7 @@ fn compaction_retains_header_of_last_batch_of_each_producer() {
 
 /// Kafka searches for a timestamp only in the first segment whose largest timestamp is not older than it.
 #[test]
-fn largest_timestamp_of_compacted_segment_belongs_to_a_record() {
+fn largest_timestamp_of_compacted_segment_is_that_of_a_retained_record() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     for number in 0..100 {
@@ -427,7 +427,7 @@ fn compaction_needs_temporary_space_for_about_two_segments() {
 }
 
 #[test]
-fn tombstone_beyond_scanned_range_does_not_expire_early() {
+fn tombstone_beyond_range_of_full_offset_map_is_not_removed_early() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config().delete_retention(Duration::from_millis(500)));
     put(&log, "a", "one");

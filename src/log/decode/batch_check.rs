@@ -22,12 +22,12 @@ pub(in crate::log) struct BatchCheck<'a> {
 /// A position at a batch boundary within a fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(in crate::log) struct BatchCursor {
-    /// Index of the slice.
+    /// Index of the current slice among the segment slices of the fetch.
     pub(in crate::log) slice: usize,
     /// Byte position within the slice.
     pub(in crate::log) position: usize,
-    /// Whether the batch at this position is being decompressed in chunks and has been partly returned. The next offset
-    /// shows how far.
+    /// Whether the batch at this position is being decompressed in chunks, and some of its records have already been
+    /// returned. The offset of the next record to return tells where in the batch to resume.
     pub(in crate::log) is_partly_read: bool,
 }
 
@@ -116,7 +116,8 @@ impl<'a> BatchCheck<'a> {
         Ok(None)
     }
 
-    /// Returns the chunk of the batch that contains the fetch offset, if the checksum cache can verify it.
+    /// Returns the chunk (a range of consecutive records) of the batch that contains the fetch offset, if a cached
+    /// checksum verifies that chunk.
     pub(in crate::log) fn cached_chunk(&self, batch: &Batch<'_>) -> Option<VerifiedChunk> {
         let may_be_known = self.starts_mid_batch(batch);
         may_be_known.then(|| crc_cache::find(batch, self.fetched.offset())).flatten()
@@ -129,7 +130,8 @@ impl<'a> BatchCheck<'a> {
         }
     }
 
-    /// Returns whether the fetch starts in the middle of this batch, and a chunk of it could be verified separately.
+    /// Returns whether the fetch starts in the middle of this batch, and the batch qualifies for verifying only the
+    /// needed records against cached checksums.
     fn starts_mid_batch(&self, batch: &Batch<'_>) -> bool {
         self.is_first()
             && self.check_crcs
@@ -181,8 +183,10 @@ impl<'a> BatchCheck<'a> {
     }
 
     /// Returns whether a batch claims to end after the high watermark or, where offset gaps are allowed, after the
-    /// start of the next batch. No checksum covers the base offset, so a corrupt one can look like a gap and make the
-    /// reader skip records. Where gaps are not allowed, the previous batch determines the base offset.
+    /// start of the next batch.
+    ///
+    /// No checksum covers the base offset, so a corrupt base offset can look like a compaction gap and make the reader
+    /// skip records. Where gaps are not allowed, the end of the previous batch determines the base offset.
     fn has_implausible_end(&self, batch: &Batch<'_>, rest: &[u8], next: usize) -> bool {
         let end = batch.next_offset();
         if self.fetched.high_watermark() < end {
@@ -229,11 +233,13 @@ impl<'a> BatchCheck<'a> {
             }
             DecodeFailure::Malformed(malformed) => corrupt(malformed.to_string()),
             DecodeFailure::UnknownOutcome => corrupt(
-                "it is not known whether this transaction was committed, because the log is damaged where its \
-                 marker may be; use read_uncommitted to read its records"
+                "the outcome of this batch's transaction is unknown, because its commit or abort marker may lie \
+                 in a damaged part of the log; use read_uncommitted to read the records"
                     .to_owned(),
             ),
-            DecodeFailure::DecompressionLimit => corrupt("its records do not fit into memory".to_owned()), // never happens for the first batch
+            DecodeFailure::DecompressionLimit => {
+                corrupt("the decompressed records of the batch do not fit into memory".to_owned())
+            } // never happens for the first batch
         };
         let error = Error::new(kind).in_partition(self.fetched.partition());
         match self.fetched.parts().get(cursor.slice) {

@@ -34,7 +34,8 @@ pub(in crate::log) fn take_decompressor() -> Decompressor {
     decompressor
 }
 
-/// Returns the decompressor to the pool. Returns its output, unless that is empty.
+/// Puts the decompressor back into the pool, and returns the buffer with its decompressed output, or `None` if that is
+/// empty.
 pub(in crate::log) fn release_decompressor(mut decompressor: Decompressor) -> Option<Arc<DecompressedBuffer>> {
     let buffer = std::mem::take(&mut decompressor.out);
     let mut pool = POOL.lock();

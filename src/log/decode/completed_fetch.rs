@@ -129,7 +129,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn every_record_is_taken_exactly_once_for_any_counts(
+        fn taking_records_in_portions_of_any_size_returns_each_exactly_once(
             batches in vec((1_i64..8, compression()), 1..12),
             counts in vec(1_usize..20, 1..5),
             start in 0_i64..8,

@@ -34,11 +34,12 @@ struct CacheSet {
     oldest: usize,
 }
 
-/// A cache entry for a batch in the middle of which a fetch has started.
+/// A cache entry for a large batch. It is created when a fetch starts in the middle of that batch.
 struct CacheEntry {
     base_offset: Offset,
     crc: u32,
-    /// The chunk checksums, which are computed on the second such fetch.
+    /// The checksums of the batch's chunks. They are computed when a fetch starts in the middle of the batch for the
+    /// second time.
     checksums: Option<Box<ChunkChecksums>>,
 }
 
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_cached_after_second_access() {
+    fn chunk_checksums_are_cached_after_second_read_of_a_batch() {
         let bytes = batch_of(200, 500);
         let batch = first(&bytes);
         for is_known in [false, false, true] {

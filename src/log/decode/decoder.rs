@@ -13,7 +13,7 @@ pub(in crate::log) struct FetchDecoder<'a> {
     check: BatchCheck<'a>,
     /// Position of the next batch.
     cursor: BatchCursor,
-    /// Taken from the pool when the first compressed batch is reached.
+    /// The decompressor, which is taken from a shared pool when the first compressed batch is reached.
     decompressor: Option<Decompressor>,
     /// The first offset to return. Batches are fetched whole, so the first batch may contain earlier records.
     from: Offset,

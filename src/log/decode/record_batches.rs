@@ -45,17 +45,18 @@ pub struct RecordBatches<'a> {
     check: BatchCheck<'a>,
     /// Position of the current batch, or of the next one if there is no current batch.
     cursor: BatchCursor,
-    /// Taken from the pool when the first compressed batch is reached.
+    /// The decompressor, which is taken from a shared pool when the first compressed batch is reached.
     decompressor: Option<Decompressor>,
     /// The remainder of a batch that is too large to decompress at once.
     stream: Option<RecordStream<'a>>,
     next_offset: Offset,
-    /// The size of the current batch and the offset after it. The size is 0 if there is no current batch, and for every
-    /// chunk of a streamed batch except the last.
+    /// The size in bytes of the current batch, and the offset after it. The size is 0 if there is no current batch. For
+    /// a batch that is decompressed in chunks, it is also 0 until the last chunk.
     current: (usize, Offset),
     /// The bytes after the current batch in its slice. Initially the whole first slice.
     following: &'a [u8],
-    /// The verified chunk of the current batch, if its checksum has not been verified as a whole.
+    /// The range of records in the current batch that a cached checksum has verified. Set only if the checksum of the
+    /// whole batch has not been verified.
     verified_chunk: Option<VerifiedChunk>,
     /// The defect that iteration has found in the records of the current batch, if any.
     malformed: Cell<Option<Malformed>>,
@@ -70,7 +71,8 @@ pub struct BatchRecords<'a> {
     /// The last offset of the batch.
     last: Offset,
     batch: Batch<'a>,
-    /// Number of records after the verified chunk.
+    /// Number of records at the end of the batch that no checksum has verified yet, because only an earlier chunk of
+    /// the batch was checked.
     unverified: usize,
     prefetcher: Prefetcher<'a>,
     malformed: &'a Cell<Option<Malformed>>,
@@ -83,7 +85,8 @@ struct CurrentBatch<'a> {
     /// Byte position of the first record to return, within the decompressed records.
     position: usize,
     left: usize,
-    /// Number of records after the verified chunk.
+    /// Number of records at the end of the batch that no checksum has verified yet, because only an earlier chunk of
+    /// the batch was checked.
     unverified: usize,
     /// Offset of the preceding record, or the batch's base offset minus one.
     previous: Offset,
@@ -330,7 +333,8 @@ fn record_malformed(batch: Batch<'_>, record_bytes: &[u8], malformed: &Cell<Opti
 impl<'a> Iterator for BatchRecords<'a> {
     type Item = Record<'a>;
 
-    // No callee takes a reference to the iterator, so it can stay in registers.
+    // `next` passes no reference to the iterator to any function, so that the compiler can keep the iterator in
+    // registers.
     #[inline(always)]
     fn next(&mut self) -> Option<Record<'a>> {
         loop {

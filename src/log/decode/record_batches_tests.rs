@@ -49,14 +49,14 @@ fn decode_errors(position: usize, value: u8) -> [String; 2] {
 }
 
 #[test]
-fn invalid_offset_delta_gives_same_error_in_decode_and_batches() {
+fn invalid_offset_delta_gives_same_error_when_decoding_and_when_iterating_batches() {
     // The second record's offset delta, 1, becomes 5.
     let [decoded, from_batches] = decode_errors(8 + 3, 10);
     assert_eq!(decoded, from_batches);
 }
 
 #[test]
-fn invalid_record_length_gives_same_error_in_decode_and_batches() {
+fn invalid_record_length_gives_same_error_when_decoding_and_when_iterating_batches() {
     // The second record's length now extends past the batch.
     let [decoded, from_batches] = decode_errors(8, 0x7e);
     assert_eq!(decoded, from_batches);

@@ -40,8 +40,8 @@ struct RecordCursor {
     batch: usize,
     /// Byte position of the batch's records within the decompression buffer.
     decompressed: usize,
-    /// The byte position of the record within the batch's decompressed records, and the number of records from it on.
-    /// `None` at the start of a batch.
+    /// The byte position of the record within the batch's decompressed records, and the number of records left in the
+    /// batch, including this one. `None` at the start of a batch.
     record: Option<(usize, usize)>,
 }
 
@@ -65,7 +65,7 @@ impl Records {
         records
     }
 
-    /// Points these records, which must be empty, at the batch of `fetched` at `cursor`. Does not add any record yet.
+    /// Sets the start of this empty record set to the batch of `fetched` at `cursor`. Does not add any record yet.
     pub(in crate::log) fn start_at(&mut self, fetched: &Fetched, cursor: BatchCursor) {
         self.slices = fetched.parts().iter().skip(cursor.slice).cloned().collect();
         (self.decompressed, self.transactions) = (None, fetched.transactions.clone());
@@ -155,7 +155,8 @@ impl Records {
         self.slices.iter().find_map(|slice| Some(slice.share().slice(within(slice.bytes())?)))
     }
 
-    /// Removes and returns the first `count` records. Skipped offsets after them stay with the remainder.
+    /// Removes and returns the first `count` records. Any offsets without a returned record that follow them, such as
+    /// those of control batches, belong to the part that remains in `self`.
     pub(crate) fn split_to(&mut self, count: usize) -> Records {
         if count >= self.count {
             let rest = Records::empty(self.partition.clone(), self.next_offset);

@@ -93,15 +93,16 @@ impl Log {
                 segment.largest_timestamp().map_err(|error| self.lookup_error(segment, SegmentReadError::Io(error)))?;
             let known = newest.map_or(Timestamp::MIN, |newest| newest.timestamp);
             let Some((largest, _)) = largest.filter(|(largest, _)| known < *largest) else { continue };
-            // The record with that timestamp may be below the log start offset or beyond `end`. The other records are
-            // scanned then.
+            // The record with the segment's largest timestamp may be below the log start offset or beyond `end`. In
+            // that case, scan the remaining records for their largest timestamp.
             let found = match self.find_timestamp_in_segment(segment, largest, log_start, end)? {
                 None => self.largest_timestamp_in_segment(segment, log_start, end)?,
                 found => found,
             };
             newest = newest.into_iter().chain(found).reduce(|a, b| if a.timestamp < b.timestamp { b } else { a });
         }
-        // Loaded last, so that records appended during the search are usually visible by now.
+        // Load the high watermark after the search, so that records appended during the search are usually below it by
+        // now.
         let high_watermark = self.high_watermark();
         Ok(newest.filter(|newest| newest.offset < high_watermark))
     }

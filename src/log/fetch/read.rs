@@ -256,8 +256,8 @@ impl Log {
         let (end_base, end) = view.high_watermark();
         let end_offset = end.offset;
         let log_start = self.log_start();
-        // The segment list is older than the log start offset, so it may lack segments that were rolled and deleted in
-        // between.
+        // The segment list was loaded before the log start offset, so it may lack segments that were rolled and deleted
+        // in between. Its log end offset can therefore be below the log start offset.
         let log_end = self.extend_past_damage(view.log_end()).max(log_start);
         if offset < log_start || log_end < offset {
             let high_watermark = self.extend_past_damage(end_offset).max(log_start);
@@ -328,14 +328,15 @@ impl Log {
             }
         }
         if fetched.slices.is_empty() {
-            // Compaction has removed everything from the offset to the high watermark, or the offset is beyond it.
+            // No batch was found. Either compaction has removed all records from the fetch offset to the high
+            // watermark, or the fetch offset is beyond the high watermark.
             fetched.next_offset = offset.max(end.offset);
         }
         Ok(fetched)
     }
 
-    /// Returns the damage that recovery found between two offsets. Where gaps are allowed, nothing else distinguishes
-    /// damage from a gap.
+    /// Returns the error for any damage that recovery found between two offsets. In a compacted part of the log, only
+    /// recovery's findings distinguish lost records from a normal offset gap.
     fn damage_between(&self, from: Offset, to: Offset) -> Option<&Error> {
         self.view
             .damaged()

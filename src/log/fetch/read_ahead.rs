@@ -18,7 +18,7 @@ pub(crate) struct ReadAhead {
     requested_to: FilePos,
 }
 
-/// Bytes to read ahead. The fastest reader consumes them in 0.3 ms.
+/// Number of bytes to read ahead of a sequential reader. The fastest reader takes 0.3 ms to consume this much.
 const READ_AHEAD_BYTES: FilePos = 8 << 20;
 
 impl ReadAhead {

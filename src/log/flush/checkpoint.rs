@@ -53,7 +53,7 @@ use crate::types::{FilePos, Offset};
 /// Name of the checkpoint file in a partition's directory.
 pub(crate) const CHECKPOINT_FILE: &str = "thalweg-checkpoint";
 
-/// Name of the checkpoint's second copy.
+/// Name of the redundant copy of the checkpoint, which is used if the primary file is damaged or missing.
 pub(crate) const CHECKPOINT_COPY: &str = "thalweg-checkpoint.copy";
 
 /// The value of `active_base` if the active segment is unknown. No segment has this base offset.
@@ -87,20 +87,21 @@ impl Checkpoint {
         (self.recovery_point == self.log_end && (0..=end.offset).contains(&self.active_base)).then_some(end)
     }
 
-    /// Returns the index in `bases` of the first segment that may have changed since the checkpoint, which is the one
-    /// that was active then. It can precede the segment of the recovery point, and then have a preallocated tail but no
-    /// new batches.
+    /// Returns the index in `bases` of the first segment that may have changed since the checkpoint, which is the
+    /// segment that was active when the checkpoint was written. That segment can precede the one that contains the
+    /// recovery point. In that case it has no new batches, but it may still end in preallocated zeros.
     pub(crate) fn first_unsealed_index(&self, bases: impl Iterator<Item = Offset>) -> usize {
         let active_base = self.active_base.min(self.recovery_point);
         bases.take_while(|base| *base <= active_base).count().saturating_sub(1)
     }
 
-    /// Writes the checkpoint file and then its second copy. The checkpoint is durable on return.
+    /// Writes the checkpoint file and then its redundant copy. The checkpoint is durable on return.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         StoredCheckpoint { checkpoint: *self, owner: CheckpointOwner::of_directory(disk, dir)? }.store(disk, dir)
     }
 
-    /// Rewrites a valid checkpoint with `topic_id`, before `partition.metadata` gets that id.
+    /// Rewrites a valid checkpoint so that it names `topic_id` as its topic. Must be called before that id is written
+    /// to the `partition.metadata` file.
     pub(crate) fn reassign(disk: &dyn Disk, dir: &Path, topic_id: &str) -> io::Result<()> {
         match read(disk, dir, CHECKPOINT_FILE)? {
             CheckpointFileState::Valid(stored) => {
@@ -110,14 +111,15 @@ impl Checkpoint {
         }
     }
 
-    /// Updates the second copy from a valid primary file. Returns a report if the copy was damaged.
+    /// Updates the redundant copy of the checkpoint from a valid primary file. Returns a report if the copy was
+    /// damaged.
     pub(in crate::log) fn update_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
         parse_file(disk, &path(dir)).ok().flatten().flatten()?.update_copy(disk, dir)
     }
 
-    /// Like [`store`](Checkpoint::store), but overwrites the old file, which needs no new disk block. Deleting records
-    /// must work on a completely full disk. A power cut during the write leaves a detectably damaged checkpoint, and
-    /// its second copy.
+    /// Like [`store`](Checkpoint::store), but overwrites the old file in place. That needs no new disk block, so
+    /// records can be deleted even on a completely full disk. A power cut during the write leaves a detectably damaged
+    /// checkpoint file, and the redundant copy is then used instead.
     pub(in crate::log) fn store_in_place(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let file = disk.open(&path(dir), OpenMode::Write)?;
         let len = file.len()?;
@@ -142,15 +144,15 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// Reads the checkpoint, falling back to the second copy if the primary file is damaged, missing or belongs to
-    /// another partition. Returns `None` if neither is usable. The second value describes the problem, if any; a log
-    /// that never had a checkpoint has none.
+    /// Reads the checkpoint, falling back to its redundant copy if the primary file is damaged, missing or belongs to
+    /// another partition. The first value is `None` if neither file is usable. The second value describes the problem,
+    /// if any. It is not a problem if the log never had a checkpoint.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
         Self::choose_primary_or_copy(read(disk, dir, CHECKPOINT_FILE)?, disk, dir)
     }
 
-    /// Like [`load`](Checkpoint::load), but also returns whether the file was written by a release that did not record
-    /// the owner.
+    /// Like [`load`](Checkpoint::load), but also returns whether the file was written by an older release, which did
+    /// not record the topic id and partition in it.
     pub(in crate::log) fn load_and_detect_legacy(
         disk: &dyn Disk,
         dir: &Path,
@@ -175,25 +177,28 @@ impl Checkpoint {
         };
         let problem = match (first, &mut second) {
             (CheckpointFileState::Valid(first), Some(copy)) if first.is_disputed_by(copy, disk, dir)? => {
-                "it names no partition and disagrees with its second copy: the log start offset was taken from \
-                 the second copy"
+                "the checkpoint does not record which partition it belongs to, and its log start offset differs \
+                 from that in thalweg-checkpoint.copy; the log start offset was taken from the copy"
             }
             (CheckpointFileState::Valid(first), _) => return Ok((Some(first.checkpoint), None)),
             (CheckpointFileState::Missing, None) => return Ok((None, None)),
             (CheckpointFileState::Missing, Some(copy)) => {
                 copy.recovery_point = 0; // it was deleted on purpose, so scan the whole log
-                "missing: the log start offset was taken from its second copy"
+                "the checkpoint is missing, so the log start offset was taken from thalweg-checkpoint.copy"
             }
-            (CheckpointFileState::Damaged, Some(_)) => "damaged: the log start offset was taken from its second copy",
+            (CheckpointFileState::Damaged, Some(_)) => {
+                "the checkpoint is damaged, so the log start offset was taken from thalweg-checkpoint.copy"
+            }
             (CheckpointFileState::Damaged, None) => {
-                "damaged, without a second copy: the log starts at its first segment, and deleted records may \
-                 be back"
+                "the checkpoint is damaged and has no valid copy, so the log starts at its first segment, and \
+                 deleted records may be back"
             }
             (CheckpointFileState::Foreign, Some(_)) => {
-                "it belongs to another log: the log start offset was taken from its second copy"
+                "the checkpoint belongs to another log, so the log start offset was taken from \
+                 thalweg-checkpoint.copy"
             }
             (CheckpointFileState::Foreign, None) => {
-                "it belongs to another log, and there is no valid second copy: the log starts at its first \
+                "the checkpoint belongs to another log and has no valid copy, so the log starts at its first \
                  segment, and deleted records may be back"
             }
         };
@@ -229,8 +234,8 @@ impl Checkpoint {
         }
     }
 
-    /// Returns whether this is the log's own latest checkpoint, so that data after its recovery point was written in a
-    /// known order.
+    /// Returns whether this checkpoint records file positions. Only the latest checkpoint that this log wrote itself
+    /// does. Recovery can then rely on the order in which data after the recovery point was written.
     pub(crate) fn has_file_positions(&self) -> bool {
         self.active_base != NO_BASE
     }
@@ -245,7 +250,8 @@ impl Checkpoint {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StoredCheckpoint {
     checkpoint: Checkpoint,
-    /// `None` in the files of earlier releases, and for a log without a topic id.
+    /// The topic id and partition that the checkpoint was written for. `None` in the files of earlier releases, and for
+    /// a log without a topic id.
     owner: Option<CheckpointOwner>,
 }
 
@@ -257,7 +263,7 @@ enum CheckpointFormat {
     BeforeCompaction,
 }
 
-/// The result of reading the checkpoint file or its second copy.
+/// The result of reading the checkpoint file or its redundant copy.
 enum CheckpointFileState {
     Missing,
     Damaged,
@@ -274,8 +280,8 @@ impl StoredCheckpoint {
         Ok(())
     }
 
-    /// Updates the second copy, and returns a report if it was damaged. A failure is ignored, because the primary file
-    /// is valid and the next checkpoint tries again.
+    /// Updates the redundant copy of the checkpoint, and returns a report if the copy was damaged. A failed write is
+    /// ignored, because the primary file is valid and the next checkpoint tries again.
     fn update_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
         let (path, new) = (dir.join(CHECKPOINT_COPY), self.checkpoint);
         let found = parse_file(disk, &path).ok().flatten();
@@ -284,9 +290,8 @@ impl StoredCheckpoint {
             return None; // an empty log has nothing to lose
         }
         let damage = match previous {
-            Some(previous) => {
-                (previous.owner.is_some() && previous.owner != self.owner).then_some("it belongs to another log")
-            }
+            Some(previous) => (previous.owner.is_some() && previous.owner != self.owner)
+                .then_some("this copy of the checkpoint belongs to another log"),
             None => found.is_some().then(|| describe_damage(disk, &path)),
         };
         let is_older =
@@ -302,11 +307,12 @@ impl StoredCheckpoint {
                         .and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName)),
                 },
             );
-        damage.map(|damage| DamagedFile::new(path, format!("{damage}: rewritten")))
+        damage.map(|damage| DamagedFile::new(path, format!("{damage}; the copy of the checkpoint was rewritten")))
     }
 
-    /// Returns whether the whole directory seems to have been copied from another partition of the same topic: both files name
-    /// `owner`, the segments fit, and the log start hides no record.
+    /// Returns whether the whole directory seems to have been copied from another partition of the same topic. That is
+    /// assumed if the checkpoint and its redundant copy both name the partition `owner`, the segments are consistent
+    /// with the checkpoint, and its log start offset hides no record.
     fn is_renumbered(&self, owner: &CheckpointOwner, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         for name in [CHECKPOINT_FILE, CHECKPOINT_COPY] {
             if parse_file(disk, &dir.join(name))?.flatten().is_some_and(|other| other.owner != self.owner) {
@@ -318,17 +324,19 @@ impl StoredCheckpoint {
             && !contradicts_segments(&self.checkpoint, disk, dir)?)
     }
 
-    /// Returns whether this checkpoint, which has no owner, must yield to a second copy with a different log start.
+    /// Returns whether the redundant `copy` overrides this checkpoint. Applies to a checkpoint that does not record its
+    /// partition, and whose log start offset differs from that of the copy.
     ///
-    /// Unless writing it fails, the copy is durable before a deletion returns and before any segment is removed. So a
-    /// higher log start offset in the primary file comes from an unfinished deletion or from another partition, unless
-    /// the segments confirm it. A lower one is never correct.
+    /// Unless writing it fails, the copy is durable before a record deletion returns and before any segment is removed.
+    /// So if the primary file has the higher log start offset, and the segments do not confirm it, that offset comes
+    /// from an unfinished deletion or from another partition. If the primary file has the lower offset, it is never
+    /// correct.
     fn is_disputed_by(&self, copy: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         let log_start = self.checkpoint.log_start;
         if log_start <= copy.log_start {
             return Ok(log_start < copy.log_start);
         }
-        // Version 0.1.0 does not maintain the copy.
+        // thalweg 0.1.0 does not update the redundant copy of the checkpoint, so the copy may be outdated.
         let is_from_first_release =
             disk.entry(&path(dir))?.len == self.to_text(CheckpointFormat::BeforeCompaction).len() as u64;
         Ok(!is_from_first_release && first_base(disk, dir)?.is_some_and(|base| base <= copy.log_start))
@@ -441,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn either_checkpoint_copy_suffices_and_damage_is_reported() {
+    fn checkpoint_loads_if_either_of_its_two_files_is_intact_and_damage_is_reported() {
         let corrupt: [fn(&Path); 5] = [
             |path| std::fs::remove_file(path).unwrap(),
             |path| std::fs::write(path, "").unwrap(),
@@ -465,7 +473,7 @@ mod tests {
                 (3, recovery_point, None),
                 "{number}"
             );
-            assert!(problem.unwrap().contains("taken from its second copy"), "{number}");
+            assert!(problem.unwrap().contains("taken from thalweg-checkpoint.copy"), "{number}");
             corrupt(&dir.path().join(CHECKPOINT_COPY));
             assert_eq!(load().0, None);
             assert_eq!(load().1.is_none(), number == 0, "only two missing files should go unreported");
@@ -499,7 +507,7 @@ mod tests {
 
     /// The text is in the format of version 0.1.0, which had no compaction.
     #[test]
-    fn checkpoint_without_gaps_below_entry_is_parsed() {
+    fn legacy_checkpoint_that_lacks_the_gaps_below_key_is_parsed() {
         let text = "0\n6\nrecovery-point 00000000000000004711\nlog-start-offset 00000000000000000003\n\
                     cleaner-offset 00000000000000000017\nlog-end-offset 00000000000000004712\n\
                     active-base 00000000000000004000\nactive-size 00000000000000081920\ncrc32 0558d2fc\n";

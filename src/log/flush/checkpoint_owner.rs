@@ -38,8 +38,9 @@ impl CheckpointOwner {
 
     /// Returns whether `dir` is this partition's directory.
     ///
-    /// Either `partition.metadata` or the topic file may confirm the id. The former moves with a directory that is copied to another
-    /// topic, and the latter keeps a damaged `partition.metadata` from invalidating the checkpoint.
+    /// The topic id may match either the directory's `partition.metadata` or the topic's own metadata file. The first
+    /// covers a directory that was copied to another topic. The second keeps the checkpoint valid if
+    /// `partition.metadata` is damaged.
     pub(in crate::log) fn owns(&self, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         let Some((topic, partition)) = split_name(dir) else { return Ok(true) };
         if partition != self.partition {
@@ -99,7 +100,8 @@ fn compare_with_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &P
     let base = checkpoint.active_base;
     let file = match disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // The log has never rolled at `base` if an earlier segment continues past it.
+            // If an earlier segment contains offsets beyond `base`, this log never had a segment that starts at `base`,
+            // which contradicts the checkpoint.
             let names = disk.names(dir)?;
             let bases = names.iter().filter_map(|name| SegmentFile::Log.base_of(name));
             let Some(earlier) = bases.filter(|earlier| *earlier < base).max() else { return Ok(false) };

@@ -121,7 +121,8 @@ impl GroupCommit {
         Some(SyncLeader { log, group, previous, ended: false })
     }
 
-    /// Becomes the sync leader of the waiting group, which the previous leader has delegated.
+    /// Makes the caller the sync leader of the group of threads that is waiting for the next fsync. Used when the
+    /// previous leader has handed that fsync over to the caller.
     pub(in crate::log) fn take_over<'a>(&self, log: &'a Log) -> Option<SyncLeader<'a>> {
         self.close_group(log, |_| true)
     }
@@ -184,7 +185,8 @@ impl GroupCommit {
     }
 }
 
-/// The waiting and the most recent sync group of one log.
+/// The sync groups (threads that share one fsync) of one log: the group that waits for the next fsync, and the group
+/// whose fsync started last.
 #[derive(Debug, Default)]
 struct SyncGroups {
     /// The group that is waiting for the next fsync, which new threads join.
@@ -193,35 +195,36 @@ struct SyncGroups {
     closed: Option<Arc<SyncGroup>>,
 }
 
-/// The threads that one fsync serves.
+/// A group of threads that wait for the same fsync. One of them, the leader, performs it.
 #[derive(Debug, Default)]
 struct SyncGroup {
-    /// Number of members, excluding the leader.
+    /// Number of threads that wait in this group, excluding the leader that performs the fsync.
     members: AtomicUsize,
     /// The offset below which this fsync makes records durable, set when it starts. A stale value costs one more fsync.
     covered_end: AtomicI64,
-    /// Signals that the fsync has finished. A few members wait on each slot; see [`wait`](SyncGroup::wait).
+    /// One-time signals that the fsync has finished. The waiting threads are spread over the signals, a few on each;
+    /// see [`wait`](SyncGroup::wait).
     wait_slots: [OnceLock<()>; WAIT_SLOTS],
-    /// The error of the sync, for the members. A retriable error is stored only here, and a permanent one also in the
-    /// log.
+    /// The error of the fsync, for the threads that wait in this group. A retriable error is stored only here. A
+    /// permanent error is also stored in the log.
     error: OnceLock<Error>,
-    /// Set when the leader of the next group may stop waiting: either it can start its fsync, or another thread has
-    /// synced for it.
+    /// Set when the leader of the next group may stop waiting for this group. Either that leader can now start its own
+    /// fsync, or another thread has performed the fsync on its behalf.
     released: OnceLock<()>,
 }
 
-/// Number of slots on which the members of a group wait.
+/// Number of wake-up signals (slots) over which the threads that wait for one fsync are spread.
 const WAIT_SLOTS: usize = 15;
 
-/// Number of members per wait slot. The last slot takes all remaining members.
+/// Number of waiting threads that share one wake-up signal (slot). The last slot takes all remaining threads.
 const MEMBERS_PER_SLOT: usize = 8;
 
 impl SyncGroup {
     /// Joins the group and blocks until its fsync has finished.
     ///
     /// Waking a thread on an idle CPU takes longer than the work which that thread then does, so a single thread that
-    /// woke all members would be the bottleneck. Instead the slots form a binary heap, and the first two members of
-    /// each slot wake its children.
+    /// woke all waiters would be the bottleneck. Instead the waiters are spread over signals (slots) that form a binary
+    /// tree, and the first two waiters of each slot signal its two child slots.
     fn wait(&self) -> Result<()> {
         let number = self.members.fetch_add(1, Ordering::Relaxed);
         let slot = (number / MEMBERS_PER_SLOT).min(WAIT_SLOTS - 1);
@@ -237,12 +240,12 @@ impl SyncGroup {
         self.outcome()
     }
 
-    /// Returns the result of the sync for the members.
+    /// Returns the result of the fsync, for the threads that waited for it.
     fn outcome(&self) -> Result<()> {
         self.error.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    /// Wakes the members of the first slot, which wake the others.
+    /// Wakes the first few threads that wait for the fsync. They in turn wake the remaining waiters.
     fn wake_members(&self) {
         self.wait_slots.first().map(|first| first.set(()));
     }
@@ -254,8 +257,8 @@ impl SyncGroup {
 pub(crate) struct SyncLeader<'a> {
     log: &'a Log,
     group: Arc<SyncGroup>,
-    /// The previous group. If this group was taken over, its original leader is still waiting for the previous group to
-    /// be released.
+    /// The sync group before this one. If another thread took over this group's fsync, the group's original leader is
+    /// still blocked on the `released` signal of the previous group.
     previous: Option<Arc<SyncGroup>>,
     ended: bool,
 }
@@ -282,8 +285,9 @@ impl<'a> SyncLeader<'a> {
         self.group.covered_end.store(self.log.view.load().log_end(), Ordering::Relaxed);
     }
 
-    /// Ends the sync and wakes the members of the group. If the next group has formed, calls `delegate` to offer it to
-    /// another thread, and wakes its leader if that returns `false`. Returns whether the next group was delegated.
+    /// Ends the sync and wakes the threads that waited for it. If other threads are already waiting for the next fsync,
+    /// calls `delegate` to offer that fsync to another thread. If `delegate` returns `false`, wakes the leader of those
+    /// waiting threads instead. Returns whether the next fsync was delegated.
     pub(crate) fn finish(mut self, outcome: &Result<()>, delegate: impl FnOnce() -> bool) -> bool {
         if let Err(error) = outcome {
             let _ = self.group.error.set(error.clone()); // a group has only one sync leader

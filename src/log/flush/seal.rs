@@ -30,8 +30,8 @@ pub(in crate::log) struct RecoveryPosition {
     pub(in crate::log) end: SegmentEnd,
 }
 
-/// The bytes after the last checkpoint that justify a new one. For fewer, scanning them in recovery is cheaper than the
-/// fsyncs.
+/// Number of bytes that must be appended after a checkpoint before a new one is written. For fewer bytes, scanning them
+/// in recovery is cheaper than the fsyncs of a checkpoint.
 const CHECKPOINT_INTERVAL_BYTES: FilePos = 4 << 20;
 
 /// The owner of a log's recovery point. It seals rolled segments and writes the checkpoint.
@@ -91,9 +91,10 @@ impl Checkpointer {
         log.failure.get().is_none() && !self.is_rolled_sealed(&log.view.load())
     }
 
-    /// Returns whether all rolled segments are sealed. The recovery point alone does not show that: after a clean close
-    /// it is the log end offset, which becomes the next base offset if the first append after reopening rolls the
-    /// segment.
+    /// Returns whether all rolled segments are sealed. Comparing the recovery point with the active segment's base
+    /// offset is not enough. After a clean close, the recovery point is the log end offset. If the first append after
+    /// reopening rolls the segment, the new base offset equals the recovery point, although the rolled segment is not
+    /// sealed yet.
     fn is_rolled_sealed(&self, view: &SegmentList) -> bool {
         let rolled = view.segments().iter().rev().nth(1);
         view.active().base() <= self.recovery_point() && rolled.is_none_or(|segment| segment.is_sealed())
@@ -193,13 +194,15 @@ impl Checkpointer {
     }
 
     /// Advances the log start offset to `log_start`, the base offset of a segment: first on disk, then for readers. The
-    /// records below it need no fsync, because recovery starts the log at that segment whatever a crash leaves of them.
+    /// records below `log_start` need no fsync, because recovery starts the log at that segment even if a crash damages
+    /// them.
     pub(in crate::log) fn advance_start_to_segment(&self, log: &Log, log_start: Offset) -> Result<()> {
         let mut sealed = self.lock_sealing();
         log.check_failure()?;
         let (view, old_recovery_point) = (log.view.load_full(), self.recovery_point());
         let recovery_point = old_recovery_point.max(log_start);
-        // The segments before this one are sealed. Those after the recovery point may not be.
+        // Find the first segment that may be unsealed, which is the one that contains the recovery point. All earlier
+        // segments are sealed.
         let open = view.segments_from(recovery_point).first().unwrap_or(view.active());
         if old_recovery_point < recovery_point {
             open.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.on_sync_error(open, error))?; // also syncs its name
@@ -241,7 +244,8 @@ fn store_checkpoint(
         active_size: end.file_pos,
     };
     let LogContext { disk, dir, reserve, .. } = &log.context;
-    // Another process may take each part of the reserve as it is released, so leave half of it for offset commits.
+    // Use at most half of the disk space reserve, and leave the rest for offset commits. Another process may take any
+    // space that is released, so the write could otherwise use up the whole reserve.
     let stored = match reserve.with_half_io(|| checkpoint.store(&**disk, dir)) {
         Err(full) if is_disk_full_error(&full) => match checkpoint.store_in_place(&**disk, dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(full), // a new log has no file to overwrite

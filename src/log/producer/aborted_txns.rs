@@ -56,7 +56,8 @@ pub(in crate::log) enum BatchDisposition {
 /// The uncommitted transactions in a range of a log.
 #[derive(Debug)]
 pub(in crate::log) struct UncommittedTransactions {
-    /// Sorted by producer id, then by offset. The ranges of one producer do not overlap.
+    /// The offset ranges of the uncommitted transactions, sorted by producer id and then by offset. The ranges of one
+    /// producer do not overlap.
     spans: Vec<TransactionSpan>,
     /// The offset ranges that the scan could not read.
     unreadable: Vec<Range<Offset>>,
@@ -122,8 +123,8 @@ impl Fetched {
     pub fn aborted_transactions(&self) -> impl Iterator<Item = AbortedTransaction> + '_ {
         let mut aborted = BTreeSet::new();
         if let Some(transactions) = &self.transactions {
-            // Omit a transaction whose marker compaction has emptied, or the reader would also skip the producer's
-            // later transactions.
+            // Omit a transaction if compaction has removed the record from its abort marker. The reader would never see
+            // that transaction end, and would also skip the producer's later transactions.
             let is_relevant =
                 |batch: &Batch<'_>| batch.is_transactional() && (!batch.is_control() || 0 < batch.record_count());
             let spans = self.raw_batches().filter(is_relevant).filter_map(|batch| transactions.span_of(&batch));
@@ -300,7 +301,7 @@ impl TransactionScan {
         if matches!(marker, Some(ControlType::Other(_))) {
             return Ok(());
         }
-        // A marker without its record remains from a transaction that compaction has removed.
+        // A marker batch without a record is left over from a transaction that compaction has removed.
         let first = self.open.remove(&producer_id);
         if let (Some(first), Some(ControlType::Abort)) = (first, marker) {
             let last = batch.last_offset();
@@ -343,8 +344,8 @@ pub(in crate::log) fn read_marker(batch: &Batch<'_>) -> std::result::Result<Opti
 /// The lazily built list of a log's uncommitted transactions.
 #[derive(Debug, Default)]
 pub(in crate::log) struct TransactionTracker {
-    /// Whether the scan has started. Set once. A reader that sees a stale `false` checks its own batches for
-    /// transactions instead.
+    /// Whether the scan of the log for transactions has started. Set once. A reader that sees a stale `false` checks
+    /// the batches that it fetched for transactions instead.
     is_scan_started: AtomicBool,
     scan: Mutex<TransactionScan>,
 }

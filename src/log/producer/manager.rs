@@ -57,7 +57,8 @@ pub(in crate::log) struct ProducerStateManager {
     snapshot_offsets: Vec<Offset>,
     /// Whether the log may have producers even if there is no snapshot, so that it must be replayed.
     needs_replay: bool,
-    /// The offset and the state at the last roll, until they have been written as a snapshot.
+    /// The base offset of the newest segment and a copy of the producer state from when that segment was rolled. Kept
+    /// until they have been written to a snapshot file.
     pending_snapshot: Option<(Offset, ProducerStates)>,
 }
 
@@ -160,8 +161,11 @@ impl ProducerStateManager {
             }
             let read =
                 log.context.read_snapshot(offset, now)?.and_then(|states| match contradicts_log(&states, &view) {
-                    true => Err("its newest batch differs from the one in the log, so it belongs to another partition"
-                        .to_owned()),
+                    true => {
+                        Err("the newest batch listed in the snapshot differs from the log's batch at that offset, so \
+                     the snapshot belongs to another partition"
+                            .to_owned())
+                    }
                     false => Ok(states),
                 });
             match read {
@@ -196,7 +200,7 @@ impl ProducerStateManager {
         end: Offset,
         now: Timestamp,
     ) -> bool {
-        // Without a snapshot, the state may exist only in the batches.
+        // If there is no snapshot, the producer state may exist only in the batches that are about to be deleted.
         let is_affected = self.snapshot_offsets.first().map_or(self.needs_replay, |offset| *offset < first_base);
         if self.states.is_none() && is_affected && self.load_producers(log, now).is_err() {
             return false;
@@ -319,7 +323,7 @@ fn parse_states(bytes: &[u8], offset: Offset, now: Timestamp) -> std::result::Re
     let mut states = ProducerStates::default();
     for mut entry in parse_snapshot(bytes)? {
         if entry.state.batches().iter().any(|batch| offset < batch.end()) {
-            return Err("it contains batches after its own offset".to_owned());
+            return Err("the producer snapshot lists batches beyond the offset in its file name".to_owned());
         }
         entry.state.last_append_time = entry.state.last_append_time.min(now); // so that it still expires if the clock went back
         states.restore(entry.producer_id, entry.state);
@@ -384,7 +388,8 @@ pub(in crate::log) fn write_snapshot(log: &Log, scope: SealScope) {
     let path = log.context.dir.join(snapshot_name(offset));
     let disk = &log.context.disk;
     let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
-    // The write may use the reserve, because the batches that the snapshot covers may be deleted next.
+    // The write may use the disk space reserve, because the batches whose producer state the snapshot preserves may be
+    // deleted next.
     let written = log.context.reserve.with_half_io(write);
     if let Err(error) = written {
         tracing::warn!("{}: cannot write the producer snapshot at offset {offset}: {error}", log.partition());

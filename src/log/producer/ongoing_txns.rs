@@ -20,10 +20,11 @@ pub(in crate::log) struct OpenTransactions {
     /// The transactions, oldest first. Locked while a transactional batch is written, because a concurrent sync can
     /// make the batch visible at any moment. No other lock of the log is taken while it is held.
     list: Mutex<Vec<OpenTransaction>>,
-    /// Whether the list may be non-empty. Stored under its lock before the batch is written, and loaded after the high
-    /// watermark.
+    /// Whether the list of open transactions may be non-empty. The writer sets this flag under the list's lock, before
+    /// it writes a transactional batch. Readers load it after they load the high watermark.
     has_any: AtomicBool,
-    /// No batch from this offset on is transactional. Stored and loaded like `has_any`.
+    /// No batch from this offset on is transactional. The writer stores it before it writes a transactional batch, and
+    /// readers load it after they load the high watermark.
     non_transactional_from: AtomicI64,
 }
 

@@ -28,10 +28,12 @@ const EXTENSION: &str = ".snapshot";
 
 const VERSION: i16 = 1;
 
-/// Size in bytes of a producer entry in the first part (Kafka's `ProducerSnapshot.json`).
+/// Size in bytes of a producer entry in the Kafka-compatible part of a snapshot file (see Kafka's
+/// `ProducerSnapshot.json`).
 const ENTRY_LEN: usize = 46;
 
-/// The magic bytes that start the second part. The last byte is its version.
+/// The magic bytes that start thalweg's extension, which follows the Kafka-compatible part of a snapshot file. The last
+/// byte is the extension's format version.
 const EXTENSION_MAGIC: [u8; 8] = *b"thalweg\x01";
 
 /// Size in bytes of the header: version, checksum and number of producers.
@@ -105,7 +107,7 @@ fn put_entry(bytes: &mut Vec<u8>, producer_id: i64, state: &ProducerState) {
 
 /// Parses a snapshot written by thalweg or by a Kafka broker, or describes why it is invalid.
 pub(crate) fn parse_snapshot(bytes: &[u8]) -> Result<Vec<ProducerEntry>, String> {
-    let short = || "the file ends before its producer entries".to_owned();
+    let short = || "the producer snapshot is truncated: the file ends before the first producer entry".to_owned();
     let mut fields = FieldReader(bytes);
     let version = fields.i16().ok_or_else(short)?;
     if version != VERSION {
@@ -119,14 +121,19 @@ pub(crate) fn parse_snapshot(bytes: &[u8]) -> Result<Vec<ProducerEntry>, String>
     let count = fields.i32().ok_or_else(short)?;
     let len = usize::try_from(count).ok().and_then(|count| count.checked_mul(ENTRY_LEN));
     if len.is_none_or(|len| fields.0.len() < len) {
-        return Err(format!("{} bytes cannot hold {count} producer entries", fields.0.len()));
+        return Err(format!(
+            "the snapshot declares {count} producer entries, which do not fit into {} bytes",
+            fields.0.len()
+        ));
     }
     let mut entries = (0..count).map(|_| entry(&mut fields).ok_or_else(short)).collect::<Result<Vec<_>, _>>()?;
     if let Some(rest) = fields.0.strip_prefix(&EXTENSION_MAGIC) {
         let mut fields = FieldReader(rest);
         let read = entries.iter_mut().all(|entry| read_batches(&mut fields, &mut entry.state).is_some());
         if !read || !fields.0.is_empty() {
-            return Err("the batch lists after the producer entries are malformed".to_owned());
+            return Err(
+                "the lists of each producer's recent batches at the end of the snapshot are malformed".to_owned()
+            );
         }
     } else if !fields.0.is_empty() {
         return Err(format!("{} unexpected bytes follow the {count} producer entries", fields.0.len()));
@@ -148,7 +155,7 @@ fn entry(fields: &mut FieldReader<'_>) -> Option<ProducerEntry> {
     Some(ProducerEntry { producer_id, state })
 }
 
-/// Reads a producer's recent batches from the second part into `state`.
+/// Reads a producer's recent batches from thalweg's extension of the snapshot file into `state`.
 fn read_batches(fields: &mut FieldReader<'_>, state: &mut ProducerState) -> Option<()> {
     let seen: Timestamp = fields.i64()?;
     let count = fields.take::<1>().map(|[count]| usize::from(count)).filter(|count| *count <= BATCHES_MAX)?;
@@ -223,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn kafka_part_alone_yields_newest_batch_of_each_producer() {
+    fn snapshot_in_plain_kafka_format_yields_newest_batch_of_each_producer() {
         let states = sample();
         let mut bytes = encode_snapshot(&states);
         bytes.truncate(HEADER_LEN + 3 * ENTRY_LEN);

@@ -58,8 +58,8 @@ pub(in crate::log) fn append_txn_index_entry(
     if let Err(error) = write() {
         let path = path.display();
         tracing::warn!(
-            "cannot add the abort at offset {marker} to {path}; a Kafka broker would have to recover the segment: \
-         {error}"
+            "cannot add the transaction that was aborted at offset {marker} to the transaction index {path}; a \
+             Kafka broker that takes over this log would have to rebuild the index: {error}"
         );
     }
 }

@@ -60,7 +60,8 @@ impl LogRecovery<'_> {
             skims.push((segment_context.clone(), end.file_pos, skim, needs_truncation.then_some(file)));
             end.offset = next_base.unwrap_or(end.offset); // after compaction, the next segment may start later
             let segment = Arc::new(Segment::open(segment_context, end));
-            // The names of older segments were synced together with the checkpoint.
+            // The directory entries of older segments were synced together with the checkpoint, so only those of newer
+            // segments may be unsynced.
             let is_new = checkpoint.active_base < *base;
             if is_new {
                 segment.mark_entry_unsynced();
@@ -73,8 +74,8 @@ impl LogRecovery<'_> {
         let Some(active) = segments.pop() else { return Ok(None) };
         // No file is modified until all segments have been accepted.
         for (segment_context, len, skim, file) in skims {
-            // Removes a preallocated tail, or a torn batch that no reader has seen. A power cut before the next sync
-            // can bring it back, but full recovery then scans from the recovery point.
+            // Truncate preallocated zeros, or a torn batch that no reader has seen. A power cut before the next sync
+            // can undo the truncation. That is safe, because full recovery then scans from the recovery point.
             let truncated = file.map_or(Ok(()), |file| file.set_len(u64::from(len)));
             truncated.map_err(|error| {
                 self.io_error("truncate the segment", &segment_context.path(SegmentFile::Log), error)

@@ -27,8 +27,8 @@ pub(crate) enum DamageLocation {
     AfterRecoveryPoint,
     /// Below the recovery point, where the data was durable.
     BelowRecoveryPoint,
-    /// In the last segment of a log that has no checkpoint. With an imported checkpoint or only the second copy: in the
-    /// last segment, at or after the recovery point.
+    /// The damage is in the last segment of a log that has no checkpoint file of its own. If a checkpoint was imported
+    /// or taken from the redundant copy, the damage is also at or after its recovery point.
     ImportedEnd,
     /// Like `ImportedEnd`, but in any segment except the last.
     ImportedMiddle,
@@ -58,7 +58,8 @@ pub(crate) fn decide(kind: DamageKind, location: DamageLocation, on_corruption: 
         (DamageKind::Damaged, DamageLocation::AfterRecoveryPoint | DamageLocation::ImportedEnd) => {
             RecoveryAction::TruncateAndQuarantine
         }
-        // Because of the order of syncs, the segments after such a gap were never acknowledged as durable.
+        // Segments are synced in order, so the records in the segments after such an offset gap were never acknowledged
+        // as durable.
         (DamageKind::Gap, DamageLocation::AfterRecoveryPoint) => RecoveryAction::TruncateAndQuarantine,
         (DamageKind::StartMissing, _) if on_corruption != OnCorruption::Fail => RecoveryAction::MoveStart,
         (
@@ -154,7 +155,7 @@ mod tests {
 
     /// Each row is a kind of damage, and lists for each location the action under `fail`, `truncate` and `quarantine`.
     #[test]
-    fn decision_table_matches_for_every_damage_location_and_policy() {
+    fn recovery_action_is_as_expected_for_every_damage_location_and_corruption_policy() {
         use {DamageKind::*, DamageLocation::*};
         const C: RecoveryAction = RecoveryAction::Truncate;
         const K: RecoveryAction = RecoveryAction::TruncateAndQuarantine;
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn trailing_zeros_are_accepted_only_in_complete_scanned_segment() {
+    fn trailing_zeros_count_as_damage_if_segment_is_sealed_or_lacks_checkpointed_records() {
         let classify =
             |damage, end, next, is_scanned| classifier().classify(damage, end, next, is_scanned, || Err(())).unwrap();
         let zeros = Some(Damage::Zeros);

@@ -23,8 +23,8 @@ impl LogRecovery<'_> {
     }
 }
 
-/// Returns the length of a file without its trailing zeros. Invalid data may itself end in zeros, so its end is rounded
-/// up to a page, and quarantine keeps those zeros with it.
+/// Returns the length of a file without its trailing preallocated zeros. Invalid data may itself end in zeros, so the
+/// end of invalid data is rounded up to a page boundary. A quarantine file then preserves those zeros too.
 fn len_without_tail(valid_end: FilePos, data_end: FilePos, len: FilePos) -> FilePos {
     const PAGE: FilePos = 4096;
     if data_end == valid_end { data_end } else { data_end.next_multiple_of(PAGE).min(len) }

@@ -123,8 +123,12 @@ impl Log {
         });
         let damaged_epochs = damaged_epochs.filter(|what| own.is_some() || what != EMPTY_EPOCHS);
         let has_epochs = damaged_epochs.is_none();
-        let of_epochs =
-            damaged_epochs.map(|what| (LEADER_EPOCHS, format!("{what}: rewritten with the epoch of the last batch")));
+        let of_epochs = damaged_epochs.map(|what| {
+            (
+                LEADER_EPOCHS,
+                format!("{what}; the leader epoch file was rewritten with the leader epoch of the log's last batch"),
+            )
+        });
         let damaged_files = damage.map(|what| (CHECKPOINT_FILE, what.to_owned())).into_iter().chain(of_epochs);
         recovery.damaged_files.extend(damaged_files.map(|(name, what)| DamagedFile::new(context.dir.join(name), what)));
         let Some((last, sealed)) = found.split_last() else {
@@ -152,8 +156,8 @@ impl Log {
             (None, Some(cached)) => cached,
             (None, None) => (log_recovery.scan(&found)?, Vec::new()),
         };
-        // If the checkpoint names a later active segment and that file reappeared, the current one would be taken for
-        // sealed.
+        // Rewrite a checkpoint that names a later active segment than the actual one. Otherwise, if that segment's file
+        // reappeared after a crash, recovery would wrongly treat the current active segment as sealed.
         log_recovery.is_checkpoint_stale |=
             checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_base);
         log_recovery.remove_snapshots(segments.1.written().offset)?;
@@ -162,8 +166,8 @@ impl Log {
         let is_damaged = !start.damaged.is_empty();
         if !is_damaged {
             if own.is_some() {
-                // Update the copy only now that the segments have confirmed the checkpoint. It is not always synced, so
-                // a crash may tear it.
+                // Update the checkpoint's redundant copy only now that the segments have confirmed the checkpoint. The
+                // copy is not always synced, so a crash may have torn it.
                 let damaged_copy = Checkpoint::update_copy(&*context.disk, &context.dir);
                 recovery.damaged_files.extend(damaged_copy.filter(|_| last_shutdown == LastShutdown::Close));
             }
@@ -187,7 +191,8 @@ impl Log {
         let mut log = Log::new(context.clone(), sealed, active, start);
         log.set_unverified_tail(unverified);
         if is_checkpoint_stale && !is_damaged {
-            // From here on the log has its own checkpoint, so a gap after the current end cannot have been imported.
+            // Write the log's first own checkpoint. Recovery then knows that an offset gap after the current log end is
+            // damage, and not part of the imported data.
             log.checkpointer.seal(&log, SealScope::All)?;
             drop(log);
             return Log::open(context, LastShutdown::Close).map(|(log, _)| (log, recovery));
@@ -210,8 +215,11 @@ impl Log {
 fn create(mut context: LogContext, checkpoint: Option<Checkpoint>, epochs: LeaderEpochs) -> Result<Log> {
     if let Some(checkpoint) = checkpoint {
         let end = SegmentEnd { offset: checkpoint.log_start, file_pos: 0 };
-        let reason =
-            format!("all segments are gone, although the log had reached at least offset {}", checkpoint.log_end);
+        let reason = format!(
+            "all segment files are missing, although the checkpoint shows that the log had reached at least \
+             offset {}",
+            checkpoint.log_end
+        );
         return Err(corruption_error(&context, &context.dir, end, reason));
     }
     context.gaps_below = 0;
@@ -239,8 +247,8 @@ fn create(mut context: LogContext, checkpoint: Option<Checkpoint>, epochs: Leade
 struct SegmentFiles {
     /// The base offset and length of each segment, sorted by base offset.
     segments: Vec<(Offset, FilePos)>,
-    /// Files that are not part of the log. An empty segment between two others remains from a failed roll, and would
-    /// hide the records that were appended to the previous segment instead.
+    /// Segment files that are not part of the log. An empty segment between two others is left over from a failed roll.
+    /// If it were kept, it would hide the records that were appended to the previous segment after that failure.
     strays: Vec<PathBuf>,
 }
 
@@ -267,7 +275,7 @@ fn list_segments(context: &LogContext, names: &[String]) -> Result<SegmentFiles>
         segments.push((base, len));
     }
     segments.sort_unstable();
-    // An empty first segment is not a stray, because a power cut may have lost its content. The log then ends there.
+    // Keep an empty first segment, because a power cut may have lost its content. The log then ends at that segment.
     let ends = [segments.first(), segments.last()].map(|segment| segment.map(|(base, _)| *base));
     let is_stray = |(base, len): &mut (Offset, FilePos)| *len == 0 && !ends.contains(&Some(*base));
     let strays = segments.extract_if(.., is_stray).map(|(base, _)| context.segment(base).path(SegmentFile::Log));
@@ -371,7 +379,7 @@ impl LogRecovery<'_> {
                 // The zeros are either a preallocated tail, or all that remains of records that never reached the
                 // device.
                 let what = format!(
-                    "all of its {} bytes are zeros: if there were records in it, they are lost",
+                    "all of its {} bytes are zeros, so any records that this segment file contained are lost",
                     scanned.file_len
                 );
                 self.recovery
@@ -429,11 +437,13 @@ impl LogRecovery<'_> {
         }
         for offset in found.extract_if(.., |offset| *offset < first_base || self.context.is_snapshot_torn(*offset)) {
             if first_base <= offset && self.last_shutdown == LastShutdown::Close {
-                // Only a crash can tear a snapshot, so this is damage. Force a replay, or the log would seem to have no
-                // producers.
+                // The log was closed cleanly, so this snapshot was damaged and not merely torn by a crash. Force a
+                // replay of the log, which would otherwise seem to have no producers.
                 let file = self.context.dir.join(snapshot_name(offset));
                 let found = describe_damage(&*self.context.disk, &file);
-                let what = format!("{found}: removed, and the producer state will be rebuilt from the log");
+                let what = format!(
+                    "{found}; the producer snapshot was removed, and the producer state will be rebuilt from the log"
+                );
                 self.recovery.damaged_files.push(DamagedFile::new(file, what));
                 self.is_closed = false;
             }
@@ -473,7 +483,7 @@ impl LogRecovery<'_> {
         let next_base = following.first().map(|(base, _)| *base);
         let reason = match (scanned.scan.damage, next_base) {
             (Some(damage), _) => damage.to_string(),
-            (None, Some(next)) => format!("the next segment starts at offset {next}"),
+            (None, Some(next)) => format!("the segment does not end where the next segment starts, at offset {next}"),
             (None, None) => "the end of the log is missing".to_owned(),
         };
         let keep = match decide(found, context, self.context.config.get_on_corruption()) {
@@ -502,8 +512,8 @@ impl LogRecovery<'_> {
         if !never_acknowledged {
             self.epochs = self.epochs.after_truncation(end.offset);
             let LogContext { disk, dir, .. } = self.context;
-            // Write the new epoch first, because after the truncation the next open could not detect that there was
-            // one.
+            // Write the new leader epoch before truncating. Otherwise a crash in between would leave the next open
+            // unable to detect that the log was truncated.
             let store = || self.epochs.store(&**disk, dir);
             self.context
                 .reserve
@@ -544,7 +554,7 @@ impl LogRecovery<'_> {
                 }
                 _ => {
                     let reason = format!(
-                        "the segments from the log start offset {log_start} to offset {} are gone",
+                        "the segment files from the log start offset {log_start} to offset {} are missing",
                         first.base()
                     );
                     self.record_damage(log_start, first.base(), &first.path(), 0, &reason);
@@ -582,8 +592,8 @@ impl LogRecovery<'_> {
             |end| is_batch_boundary(&context, end).map_err(|error| self.io_error("read the segment", &path, error));
         let is_preallocated = scanned.0.damage == Some(Damage::Zeros) && ends_there(from)?;
         if nothing_follows && scanned.0.damage.is_some() && !is_preallocated {
-            // No valid batch follows, so the position itself may be wrong. A scan from the beginning shows whether it
-            // is.
+            // No valid batch follows the checkpoint's file position, so that position may itself be wrong. Scan the
+            // segment from its beginning to find out.
             scanned = self.scan_batches(&context, &*file, beginning, len)?;
         }
         let (found, indexes) = scanned;
@@ -591,9 +601,11 @@ impl LogRecovery<'_> {
         Ok(ScannedSegment { segment_context: context, file_len, len, scan: found, from, indexes })
     }
 
-    /// Opens a file and ensures that reads return what is on the device. If the kernel keeps pages that it has not
-    /// written, because they are mapped or a write failed, the file is replaced by a copy. Rewriting in place is only a
-    /// fallback, because some file systems report success for it and then read back zeros.
+    /// Opens a file and ensures that reads return what is on the device.
+    ///
+    /// The page cache can keep pages that the kernel has not written, because they are mapped or because a write
+    /// failed. In that case the file is replaced by a copy. Rewriting the file in place is only a fallback, because
+    /// some file systems report success for such a rewrite and then read back zeros.
     fn open_verified_on_device(
         &self,
         context: &SegmentContext,
@@ -608,7 +620,8 @@ impl LogRecovery<'_> {
             .filter(|durable| *durable <= len);
         let unverified =
             u64::from(durable.filter(|_| self.last_shutdown != LastShutdown::Close).unwrap_or(0))..u64::from(len);
-        // Pages that could not be synced may still be in the cache, from where the copy can save them.
+        // A failed sync is not fatal here. The unwritten pages may still be in the page cache, and copying the file can
+        // then save them.
         let is_synced = erase_beyond_end(disk, &*file, path).is_ok() && file.sync(SyncPoint::RecoveredSegment).is_ok();
         if is_synced && (file.drop_cache()? || file.matches_device(unverified)) {
             return Ok(file);
@@ -676,7 +689,8 @@ impl LogRecovery<'_> {
             self.recovery_position(context.base).filter(|_| self.last_shutdown != LastShutdown::Close);
         let Some(recovery_position) = recovery_position else { return Ok(None) };
         if recovery_position.file_pos == len && len > 0 {
-            // No batch follows that could confirm the position, so check the preceding batch.
+            // No batch follows the checkpoint's file position, so confirm the position by checking that a valid batch
+            // ends there.
             let holds = is_batch_boundary(context, recovery_position)
                 .map_err(|error| self.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
             return Ok(holds.then_some(recovery_position));

@@ -31,16 +31,19 @@ pub(in crate::log) fn erase_beyond_end(disk: &dyn Disk, file: &dyn DiskFile, pat
         }
     };
     match erase() {
-        // Overwriting needs space only on a copy-on-write file system, which never reuses the old block.
+        // Ignore a full disk. Overwriting needs space only on a copy-on-write file system, which never reuses the block
+        // with the stale bytes anyway.
         Err(error) if is_disk_full_error(&error) => {}
         erased => erased?,
     }
-    // Retention uses this time for records without a timestamp. Only the file's owner may set it.
+    // Restore the modification time, which retention uses for records without a timestamp. Ignore a failure, because
+    // only the file's owner may set the time.
     let _ = file.set_modified(modified);
     Ok(())
 }
 
-/// Erases stale bytes after the last segment of a log that an earlier release closed, perhaps after recovering it without this step.
+/// Erases stale bytes on the device beyond the end of a log's last segment. This is needed for a log that an earlier
+/// release closed, because that release did not erase such bytes when it recovered from a crash.
 ///
 /// A failure is only logged, because the log must stay readable.
 pub(in crate::log) fn erase_after_legacy_close(context: &LogContext, base: Offset) {
@@ -68,7 +71,8 @@ pub(in crate::log) fn truncate_aborted_indexes(
         let path = context.dir.join(name);
         match truncate_aborted_index(&*context.disk, &path, log_end) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(
-                "{} may list aborts beyond the log end; remove it before a Kafka broker takes over the log: {error}",
+                "the transaction index {} could not be truncated and may list aborted transactions beyond the \
+                 log end; remove the file before a Kafka broker takes over the log: {error}",
                 path.display()
             ),
             _ => {}

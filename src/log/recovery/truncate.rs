@@ -51,7 +51,8 @@ impl LogRecovery<'_> {
             kept_in.push(kept.map_err(|error| self.io_error("quarantine the end of the segment", &path, error))?);
         }
         if end.file_pos < *file_len {
-            // This is synced before any append, so that the truncated bytes cannot reappear after new batches.
+            // The truncation is synced before any append, so that the truncated bytes cannot reappear after new
+            // batches.
             self.truncate_by_copy(&path, end)?;
         }
         // Where records are missing, trailing zeros count as lost bytes and not as a preallocated tail.
@@ -98,7 +99,7 @@ impl LogRecovery<'_> {
             QuarantineScope::Nothing => disk.remove_file(&path).map(|()| None),
             _ => quarantine_file(disk, &path, u64::from(len)),
         };
-        let kept_in = kept_in.map_err(|error| self.io_error("remove from the log the segment", &path, error))?;
+        let kept_in = kept_in.map_err(|error| self.io_error("delete or quarantine the segment", &path, error))?;
         for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
             let _ = disk.remove_file(&segment_context.path(index)); // usually absent, and validated before use
         }

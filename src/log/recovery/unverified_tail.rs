@@ -32,13 +32,16 @@ use crate::types::FilePos;
 pub(in crate::log) struct UnverifiedTail {
     /// Whether verification is incomplete. Stored while `ranges` is locked. A stale `true` only costs taking that lock.
     is_pending: AtomicBool,
-    /// Whether verification found damage. Nothing is then appended to the segment that was active.
+    /// Whether verifying the data of a killed process found damage. If so, nothing more is appended to the segment that
+    /// was active at the time of the kill.
     is_damaged: AtomicBool,
-    /// The unverified ranges, locked during verification. The last one belongs to the active segment, if that has one.
+    /// The ranges that a killed process wrote and that are not yet verified to be on disk. Locked during verification.
+    /// If the active segment has such a range, it is the last one.
     ranges: Mutex<Vec<UnverifiedRange>>,
 }
 
-/// An unverified range of one segment. Nothing is appended to the segment until it has been verified.
+/// A range of one segment that a killed process wrote, and that may be only in the page cache. Nothing is appended to
+/// the segment until the range is verified to be on disk.
 #[derive(Clone, Debug)]
 pub(in crate::log) struct UnverifiedRange {
     pub(in crate::log) segment: Arc<Segment>,
@@ -46,7 +49,8 @@ pub(in crate::log) struct UnverifiedRange {
     pub(in crate::log) end: SegmentEnd,
 }
 
-/// The largest unverified range that an append verifies itself. For a larger one, it rolls to a new segment instead.
+/// If the data that a killed process left unverified has at most this many bytes, the first append verifies that it is
+/// on disk. Otherwise the append rolls to a new segment instead of waiting.
 const INLINE_VERIFY_BYTES_MAX: FilePos = 4 << 20;
 
 impl UnverifiedTail {
@@ -68,8 +72,8 @@ impl UnverifiedTail {
         self.is_damaged.load(Ordering::Acquire)
     }
 
-    /// Returns whether another thread is verifying. That can take seconds, so a caller that serves other logs should
-    /// retry later.
+    /// Returns whether another thread is verifying that the data of a killed process is on disk. That can take seconds,
+    /// so a caller that also serves other logs should retry later.
     pub(in crate::log) fn is_verifying(&self) -> bool {
         self.is_pending() && self.ranges.try_lock().is_none()
     }

@@ -53,15 +53,17 @@ impl std::ops::AddAssign for RetentionStats {
 /// The owner of a log's retention state. It decides which segments to delete, and serializes the deletions.
 #[derive(Debug)]
 pub(in crate::log) struct Retention {
-    /// Held while segments are deleted or replaced. Contains whether the log is closed, after which another log may own
-    /// the directory.
+    /// Held while segments are deleted or replaced. The `bool` tells whether the log is closed, after which another log
+    /// may own the directory.
     removing: RankedMutex<bool>,
-    /// The offset below which all share groups have durably finished every record. It is raised from the state of the
-    /// share groups, and lowered when a group starts or is reset. A stale lower value only retains a segment for
-    /// longer. A deletion that has already loaded a higher value is not stopped, as if it had run before the group
-    /// started.
+    /// The offset below which all share groups have durably finished every record. It is raised as the share groups
+    /// make progress, and lowered when a group starts or is reset.
+    ///
+    /// A stale lower value only retains a segment for longer. Lowering the value does not stop a deletion that has
+    /// already loaded the higher one: that deletion acts as if it had run before the group started.
     share_finished_below: AtomicI64,
-    /// The number of times that a share group has started or been reset. A change invalidates any earlier inspection of the groups.
+    /// The number of times that a share group has started or been reset on this log. When it changes, any set of
+    /// unfinished offsets that was computed earlier is outdated.
     share_rewinds: AtomicU64,
 }
 
@@ -80,7 +82,8 @@ impl Retention {
         *self.removing.lock() = true;
     }
 
-    /// Records how far all share groups have durably finished, for `retention.share.hold`.
+    /// Records the offset below which all share groups have durably finished every record. With `retention.share.hold`,
+    /// retention deletes nothing beyond that offset.
     pub(in crate::log) fn record_share_progress(&self, unfinished: &UnfinishedOffsets) {
         if self.share_rewinds() == unfinished.rewinds {
             self.share_finished_below.store(unfinished.start(), Ordering::SeqCst);
@@ -286,8 +289,8 @@ fn roll_if_deleting_all(log: &Log, count: usize, log_end: Offset) -> Result<usiz
     Ok(count)
 }
 
-/// Rolls so that the active segment can be deleted. The new file is needed before any space is freed, so it may use the
-/// reserve.
+/// Rolls so that the active segment can be deleted. The new segment file must be created before any space is freed, so
+/// it may use the disk space reserve.
 fn roll_for_deletion(log: &Log, writer: &mut LogWriter) -> Result<()> {
     log.context.reserve.with(|| log.roll_without_preallocation(writer), |error| *error.kind() == ErrorKind::StorageFull)
 }
@@ -367,7 +370,8 @@ fn remove_below_start(log: &Log, now: Timestamp) -> Result<RetentionStats> {
         removed.segments += 1;
         removed.bytes += u64::from(segment.written().file_pos);
     }
-    // One sync suffices. Any file that a crash brings back is below the log start offset, and the next open deletes it.
+    // One directory sync for all deleted files suffices. Any file that a crash brings back is below the log start
+    // offset, so the next open deletes it.
     let LogContext { disk, dir, .. } = &log.context;
     disk.sync_dir(dir, SyncPoint::RemovedSegment)
         .map_err(|error| Error::io("sync the directory", dir, error).in_partition(log.partition()))?;

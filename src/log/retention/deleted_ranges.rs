@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deleted_ranges_merge_per_partition_until_taken() {
+    fn consecutive_deleted_offset_ranges_of_a_partition_are_merged_until_collected() {
         let deletions = DeletedRanges::default();
         let [old, other] = [0, 1].map(|number| TopicPartition::new("t", number));
         deletions.record(&old, 0..10);

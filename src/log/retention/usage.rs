@@ -16,10 +16,12 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 /// producer checks the total or waits on it.
 #[derive(Debug, Default)]
 pub(crate) struct DiskUsage {
-    /// Bytes of record batches in all logs. Each log updates it whenever its size changes. It publishes no other data,
-    /// and a stale value only admits or rejects a record near the limit wrongly.
+    /// Bytes of record batches in all logs. Each log updates this counter whenever its size changes. The counter
+    /// synchronizes no other memory. A stale value at worst admits or rejects a record wrongly when the total is near
+    /// the limit.
     bytes: CachePadded<AtomicU64>,
-    /// Total bytes appended. A change indicates that there may be more space to reclaim.
+    /// Total bytes ever appended to the logs. If it has changed since the last attempt to reclaim disk space, another
+    /// attempt may free more.
     appended: CachePadded<AtomicU64>,
     /// The size limit in bytes, if there is one.
     limit: Option<u64>,
@@ -29,12 +31,14 @@ pub(crate) struct DiskUsage {
     freed: Condvar,
     /// Held by the thread that evicts records to free space.
     eviction: Mutex<()>,
-    /// Whether a record was rejected since the background thread last checked. A stale value delays reclaiming by one check.
+    /// Whether a record was rejected for exceeding the size limit since the background thread last read this flag. A
+    /// stale value delays reclaiming disk space until that thread's next check.
     has_rejected: AtomicBool,
     pins: Mutex<Vec<PinnedSegment>>,
     deletions: DeletedRanges,
-    /// The latest time at which ages may be measured, as of the last check for clock jumps. That check precedes each round of
-    /// retention and compaction; a stale value only delays expiry.
+    /// An upper bound on the time that retention and compaction use as "now" when they compute the age of records. It
+    /// protects records from a sudden jump of the wall clock, and is updated before each round of retention and
+    /// compaction. A stale value only delays expiry.
     expiry_time: Mutex<Option<Timestamp>>,
 }
 
@@ -60,12 +64,13 @@ impl DiskUsage {
         DiskUsage { limit, ..DiskUsage::default() }
     }
 
-    /// Returns the time at which ages are measured: `now`, or an earlier time after a jump of the wall clock.
+    /// Returns the time that retention and compaction use as "now" to compute the age of records. It is `now`, or an
+    /// earlier time if the wall clock has jumped forward.
     pub(in crate::log) fn expiry_time(&self, now: Timestamp) -> Timestamp {
         self.expiry_time.lock().map_or(now, |latest| latest.min(now))
     }
 
-    /// Sets the latest time at which ages may be measured.
+    /// Sets the upper bound on the time that retention and compaction use as "now" to compute the age of records.
     pub(crate) fn set_expiry_time(&self, latest: Timestamp) {
         *self.expiry_time.lock() = Some(latest);
     }
@@ -86,8 +91,8 @@ impl DiskUsage {
         self.limit.is_none_or(|limit| self.bytes().saturating_add(size) <= limit)
     }
 
-    /// Returns the total size down to which eviction must go to admit `size` bytes. It leaves at least a twentieth of
-    /// the limit free, so that the next record does not trigger eviction again.
+    /// Returns the total size in bytes to which eviction must shrink the logs to admit `size` more bytes. At least 5 %
+    /// of the limit is left free, so that the next record does not trigger eviction again.
     pub(crate) fn bytes_to_keep(&self, size: u64) -> u64 {
         self.limit.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(size)))
     }
@@ -196,7 +201,7 @@ mod tests {
     use crate::sync::Arc;
 
     #[test]
-    fn unlimited_usage_always_has_space() {
+    fn disk_usage_without_limit_always_reports_free_space() {
         let usage = DiskUsage::new(None);
         usage.add(u64::MAX);
         assert!(usage.has_space(u64::MAX) && usage.wait_for_space(1, None, || false));
@@ -245,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_segments_count_as_pinned_until_readers_drop() {
+    fn deleted_segments_count_as_pinned_space_until_their_readers_are_dropped() {
         let (usage, first, second) = (DiskUsage::default(), Arc::new(ReaderToken), Arc::new(ReaderToken));
         usage.pin(Weak::new(), 1000, 0);
         assert_eq!(usage.pinned(0), PinnedSpace::default());

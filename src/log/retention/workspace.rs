@@ -6,17 +6,19 @@
 use crate::log::log::Log;
 use crate::types::FilePos;
 
-/// A queue's segment is not rolled early below this size.
+/// A queue rolls its segments before `segment.bytes` to keep them small, but not before they have this many bytes.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
-/// The maximum workspace for share state. It covers the snapshots of the 100,000 waiting records that are allowed by
-/// default.
+/// Maximum number of bytes that a queue adds to the disk space reserve for share group state. It covers the state
+/// snapshots for 100,000 waiting records, the default limit.
 const STATE_BYTES_MAX: u64 = 8 << 20;
 
-/// The workspace changes in multiples of this size. A smaller queue is covered by `store.reserve.bytes`.
+/// A queue's share of the disk space reserve (its workspace) changes in multiples of this many bytes. For a queue that
+/// needs less, `store.reserve.bytes` suffices.
 const WORKSPACE_STEP_BYTES: u64 = 512 << 10;
 
-/// The workspace is checked whenever a segment has grown by this much.
+/// A queue's share of the disk space reserve (its workspace) is recomputed whenever a segment has grown by this many
+/// bytes.
 const CHECK_BYTES: u64 = 64 << 10;
 
 impl Log {
@@ -32,15 +34,16 @@ impl Log {
         SEGMENT_BYTES_MIN <= len && self.is_queue() && !self.config().get_preallocate() && self.size() / 16 <= len
     }
 
-    /// Returns the workspace for the current size: an eighth of the log, half for one segment and half for share state.
+    /// Returns the bytes of disk space to reserve so that this queue can be drained on a full disk. That is an eighth
+    /// of the log's size: half of it for rewriting one segment, and half for share group state.
     fn workspace_for_size(&self) -> u64 {
         let size = self.size();
         let max_bytes = self.config().get_segment_bytes() + STATE_BYTES_MAX;
         (size / 8).min(max_bytes).max(size.min(SEGMENT_BYTES_MIN)) / WORKSPACE_STEP_BYTES * WORKSPACE_STEP_BYTES
     }
 
-    /// Grows the reserve after a queue has grown by `bytes`. If the disk has no space for that, the next append is
-    /// rejected.
+    /// Grows the disk space reserve after a queue has grown by `bytes`. If the disk has no space for that, the next
+    /// append is rejected.
     pub(in crate::log) fn grow_workspace(&self, bytes: usize) {
         let end = u64::from(self.view.load().active().written().file_pos);
         let has_crossed_boundary = end % CHECK_BYTES <= bytes as u64;
@@ -49,8 +52,8 @@ impl Log {
         }
     }
 
-    /// Returns the workspace in bytes that the log still needs, allowing for large segments left from an earlier
-    /// backlog.
+    /// Returns the bytes of reserved disk space that this queue still needs in order to be drained on a full disk.
+    /// Allows for large segments that remain from a time when the queue was longer.
     pub(crate) fn workspace(&self) -> u64 {
         let largest = self.view.load().segments().iter().map(|segment| segment.written().file_pos).max();
         self.workspace_for_size().max(u64::from(largest.unwrap_or(0)) / WORKSPACE_STEP_BYTES * WORKSPACE_STEP_BYTES)

@@ -104,7 +104,7 @@ fn high_watermark_catches_up_across_rolled_segments() {
 }
 
 #[test]
-fn checkpoint_precedes_durability_of_new_segment() {
+fn checkpoint_is_written_before_records_in_new_segment_are_reported_durable() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     for offset in 0..20 {
@@ -127,7 +127,7 @@ fn recovery_point(dir: &Path) -> Offset {
 }
 
 #[test]
-fn fetch_beyond_high_watermark_keeps_its_offset() {
+fn fetch_beyond_high_watermark_is_empty_and_does_not_advance_next_offset() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     for end in 1..=40 {
@@ -169,7 +169,7 @@ fn emptied_first_segment_recovers_as_empty_log() {
 }
 
 #[test]
-fn gap_in_records_appended_after_import_is_truncated() {
+fn recovery_truncates_at_offset_gap_in_records_appended_after_log_was_imported() {
     let dir = tempfile::tempdir().unwrap();
     let os = || TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300);
     let (log, _) = open(dir.path(), os());
@@ -322,7 +322,7 @@ fn sync_error_fails_all_later_syncs_of_the_file() {
 }
 
 #[test]
-fn late_sealing_does_not_move_checkpoint_backwards() {
+fn sealing_segments_after_close_does_not_move_checkpoint_backwards() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     for _ in 0..5 {
@@ -335,7 +335,7 @@ fn late_sealing_does_not_move_checkpoint_backwards() {
 }
 
 #[test]
-fn write_error_other_than_full_disk_forces_roll() {
+fn write_error_other_than_full_disk_makes_next_append_roll_the_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"first"]).unwrap();
@@ -351,7 +351,7 @@ fn write_error_other_than_full_disk_forces_roll() {
 }
 
 #[test]
-fn failed_roll_leaves_no_segment_that_hides_records() {
+fn failed_roll_leaves_no_empty_segment_file_that_would_hide_later_records() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 100]]).unwrap();
@@ -572,7 +572,7 @@ fn periodic_checkpoint_bounds_recovery_scan() {
 }
 
 #[test]
-fn idle_segment_rolls_by_clock_only_with_roll_timer() {
+fn idle_segment_rolls_by_wall_clock_only_if_roll_timer_is_enabled() {
     for (on, rolls) in [(false, false), (true, true)] {
         let dir = tempfile::tempdir().unwrap();
         let config = fsync().segment_age(std::time::Duration::from_millis(50)).segment_roll_timer(on);
@@ -592,7 +592,7 @@ fn idle_segment_rolls_by_clock_only_with_roll_timer() {
 /// A reader has the segment mapped when the owner stops and the disk is full. Reopening must not need any free space.
 #[test]
 #[cfg_attr(any(not(unix), thalweg_portable), ignore = "segments are not memory-mapped on this platform")]
-fn log_mapped_by_reader_reopens_on_full_disk() {
+fn log_can_be_reopened_on_full_disk_while_a_reader_has_it_mapped() {
     use crate::sys::{Disk, FileBytes, OpenMode};
     use crate::types::ReadMode;
 

@@ -283,7 +283,7 @@ fn producer_state_is_replayed_when_snapshots_are_unusable() {
 }
 
 #[test]
-fn clean_close_after_crash_preserves_unloaded_producer_state() {
+fn producer_state_survives_crash_then_clean_close_without_being_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LastShutdown::Crash);
     let offsets = fill(&log, 7);
@@ -302,7 +302,7 @@ fn clean_close_after_crash_preserves_unloaded_producer_state() {
 }
 
 #[test]
-fn log_without_producers_has_no_snapshot_and_damaged_one_is_deleted() {
+fn log_without_producers_writes_no_snapshot_and_deletes_a_damaged_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
     for _ in 0..20 {
@@ -357,7 +357,7 @@ fn retry_after_crash_and_delete_records_is_a_duplicate() {
 }
 
 #[test]
-fn unloaded_producer_state_survives_retention() {
+fn producer_state_not_yet_loaded_into_memory_survives_retention() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
     let offsets = fill(&log, 7);
@@ -452,7 +452,7 @@ fn backup_preserves_producer_state() {
 
 /// Compares the snapshots that Kafka wrote with the state replayed from Kafka's own logs.
 #[test]
-fn replay_of_kafka_logs_matches_kafka_snapshots() {
+fn producer_state_replayed_from_kafka_logs_equals_state_in_kafka_snapshots() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1");
     let mut compared = 0;
     for fixture in std::fs::read_dir(fixtures).unwrap().map(|entry| entry.unwrap().path()) {

@@ -243,7 +243,7 @@ fn appends_work_without_file_system_support_for_preallocation() {
 
 /// Defends D12 and D15.
 #[test]
-fn failed_write_trims_tail_and_its_bytes_never_reappear() {
+fn failed_write_truncates_preallocated_space_and_written_bytes_never_reappear() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     fill(&log, 1);
@@ -294,7 +294,7 @@ fn torn_batch_is_truncated_without_quarantining_preallocated_tail() {
 }
 
 #[test]
-fn preallocated_only_segments_after_truncation_are_not_quarantined() {
+fn truncation_does_not_quarantine_later_segments_that_contain_only_zeros() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), config());
     fill(&log, 3);
@@ -314,7 +314,7 @@ fn first_segment_size(dir: &Path) -> u64 {
 }
 
 #[test]
-fn failed_trim_only_holds_back_recovery_point() {
+fn failure_to_trim_preallocated_space_delays_recovery_point_but_not_durability() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     fill(&log, 4);
@@ -336,7 +336,7 @@ fn failed_trim_only_holds_back_recovery_point() {
 }
 
 #[test]
-fn roll_right_after_reopen_leaves_no_tail_below_recovery_point() {
+fn roll_right_after_reopen_leaves_no_preallocated_zeros_in_rolled_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), config());
     fill(&log, 3);
@@ -354,7 +354,7 @@ fn roll_right_after_reopen_leaves_no_tail_below_recovery_point() {
 }
 
 #[test]
-fn preallocate_setting_can_change_while_segment_has_tail() {
+fn preallocate_setting_can_change_while_active_segment_is_preallocated() {
     let dir = tempfile::tempdir().unwrap();
     let plain = config().preallocate(false).durability(Durability::Os);
     let (log, _) = open(dir.path(), config());
@@ -404,7 +404,7 @@ fn read_only_log_never_accesses_preallocated_tail() {
 
 #[test]
 #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "this platform does not preallocate")]
-fn close_trims_tail_even_if_checkpoint_is_current() {
+fn close_trims_preallocated_space_even_if_checkpoint_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path(), config().internal_segment_bytes(20 << 20));
     for _ in 0..5 {
@@ -425,7 +425,7 @@ fn close_trims_tail_even_if_checkpoint_is_current() {
 }
 
 #[test]
-fn tail_after_checkpoint_position_does_not_force_full_scan() {
+fn recovery_scans_nothing_if_only_preallocated_zeros_follow_the_checkpoint() {
     let large = config().internal_segment_bytes(20 << 20).durability(Durability::Os);
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), large.clone());

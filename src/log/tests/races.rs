@@ -156,7 +156,7 @@ fn read_all(log: &Log) -> Vec<Offset> {
 }
 
 #[test]
-fn retention_keeps_record_appended_during_its_check() {
+fn retention_does_not_delete_record_appended_while_it_selects_segments() {
     let dir = tempfile::tempdir().unwrap();
     let disk = HookDisk::default();
     let config = os().retention(Some(std::time::Duration::from_millis(1000)));
@@ -343,7 +343,7 @@ fn recovery_truncation_keeps_slices_of_read_only_log_readable() {
 }
 
 #[test]
-fn sealing_concurrently_deleted_segment_succeeds() {
+fn sealing_a_segment_succeeds_if_it_is_deleted_concurrently() {
     let dir = tempfile::tempdir().unwrap();
     let (log_context, _) = faulty_context(dir.path(), os().internal_segment_bytes(500));
     let log_context = LogContext { open_files: OpenFiles::new(1, 1), ..log_context };
@@ -409,7 +409,7 @@ fn transient_refresh_error_leaves_read_only_log_consistent() {
 }
 
 #[test]
-fn read_only_log_ignores_file_length_listed_before_roll() {
+fn read_only_log_does_not_trust_stale_file_length_if_writer_rolls_during_listing() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(500);
     let log = Arc::new(open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone())));
@@ -426,7 +426,7 @@ fn read_only_log_ignores_file_length_listed_before_roll() {
 }
 
 #[test]
-fn roll_still_needs_sealing_when_its_append_fails() {
+fn rolled_segment_awaits_sealing_even_if_the_append_that_rolled_it_fails() {
     let dir = tempfile::tempdir().unwrap();
     let (log_context, faults) = faulty_context(dir.path(), os().internal_segment_bytes(300));
     let log = open(&log_context);
@@ -441,7 +441,7 @@ fn roll_still_needs_sealing_when_its_append_fails() {
 }
 
 #[test]
-fn close_after_checkpoint_writes_indexes() {
+fn close_writes_index_files_even_if_checkpoint_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), os()));
     for _ in 0..50 {
@@ -455,7 +455,7 @@ fn close_after_checkpoint_writes_indexes() {
 
 /// Defends D16.
 #[test]
-fn recovery_that_leaves_damage_does_not_rewrite_index() {
+fn recovery_does_not_rewrite_index_of_segment_that_it_leaves_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let log_context = log_context(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
     let log = open(&log_context);
@@ -509,7 +509,7 @@ fn retention_frees_space_on_full_disk() {
 }
 
 #[test]
-fn max_timestamp_beyond_high_watermark_returns_none() {
+fn max_timestamp_lookup_returns_none_if_that_record_is_above_high_watermark() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), os().durability(Durability::Fsync)));
     append_at(&log, 10, b"x");

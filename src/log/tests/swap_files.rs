@@ -151,7 +151,7 @@ fn expected(bases: &[Offset], committed: bool) -> Vec<(Offset, Vec<u8>)> {
 }
 
 #[test]
-fn interrupted_replacement_recovers_to_old_or_new_segments() {
+fn interrupted_segment_replacement_recovers_to_either_old_or_new_segments() {
     for bases in NEW {
         for (step, (files, committed)) in states(bases).into_iter().enumerate() {
             let dir = tempfile::tempdir().unwrap();
@@ -166,7 +166,7 @@ fn interrupted_replacement_recovers_to_old_or_new_segments() {
 }
 
 #[test]
-fn crash_while_completing_replacement_does_not_change_outcome() {
+fn crash_while_recovery_completes_segment_replacement_does_not_change_result() {
     let dir = tempfile::tempdir().unwrap();
     let mut interrupted = 0;
     for bases in NEW {
@@ -222,7 +222,7 @@ fn corrupt_swap_file_fails_open_without_changing_files() {
 }
 
 #[test]
-fn unrelated_files_with_similar_names_are_left_alone() {
+fn recovery_ignores_unrelated_files_named_like_swap_files() {
     let dir = tempfile::tempdir().unwrap();
     let unrelated =
         ["notes.deleted", "0.log.swap", "00000000000000000000.txt.swap", "00000000000000000000.log.swapped"];

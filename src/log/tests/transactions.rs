@@ -179,7 +179,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn owner_and_read_only_log_return_committed_records_below_last_stable_offset(
+    fn writable_and_read_only_logs_return_committed_records_below_last_stable_offset(
         steps in vec((0..3i64, 0..9u8, 1..4usize, any::<bool>()), 1..50),
         segment_bytes in 400..3000u64,
         budget in 1..1500usize,
@@ -252,7 +252,7 @@ proptest! {
 }
 
 #[test]
-fn transaction_scan_starts_at_first_transactional_read_committed_fetch() {
+fn log_is_scanned_for_transactions_only_once_read_committed_fetch_meets_one() {
     let mut script = TransactionScript::new(400);
     (0..20).for_each(|_| script.append_plain(5, 2));
     script.send(5, Compression::None, 1);
@@ -267,7 +267,7 @@ fn transaction_scan_starts_at_first_transactional_read_committed_fetch() {
 }
 
 #[test]
-fn log_without_transactions_is_never_scanned() {
+fn log_without_transactions_is_never_scanned_for_aborted_transactions() {
     let mut script = TransactionScript::new(400);
     script.import();
     script.append_plain(5, 1);
@@ -296,7 +296,7 @@ fn fetch_from_outdated_segment_list_is_retried() {
 }
 
 #[test]
-fn unknown_control_records_and_empty_markers_do_not_affect_outcomes() {
+fn unknown_control_records_and_empty_markers_do_not_affect_transaction_outcomes() {
     let mut script = TransactionScript::new(1 << 20);
     script.send(1, Compression::None, 1); // 0
     let control = BatchFields { control: true, base_sequence: -1, ..transactional(1) };
@@ -315,7 +315,7 @@ fn unknown_control_records_and_empty_markers_do_not_affect_outcomes() {
 
 /// A rewritten segment has no transaction index, in which Kafka would look for its aborted transactions.
 #[test]
-fn compaction_removes_aborted_records_beyond_scanned_range() {
+fn compaction_removes_aborted_records_even_beyond_range_of_offset_map() {
     let mut script = TransactionScript::new(1 << 20);
     let plain = BatchFields { producer_id: -1, ..BatchFields::default() };
     script.append(plain, Compression::None, &[(b"a", b"1")]); // 0
@@ -395,7 +395,7 @@ fn transaction_with_unreadable_marker_has_unknown_outcome() {
 
 /// Here recovery finds the damage and leaves it in place. The rest of the log stays readable.
 #[test]
-fn damage_left_by_recovery_makes_outcomes_unknown() {
+fn unrepaired_log_damage_makes_transaction_outcomes_unknown() {
     for (at, last) in [(8, 2), (69, 2), (78 + 8, 0)] {
         let mut script = four_segments();
         script.log.close().unwrap();

@@ -86,7 +86,7 @@ fn recovery_after_kill_scans_only_headers_and_trusts_nothing_as_durable() {
 /// The partition is on another disk, which may have been unmounted and mounted again.
 #[test]
 #[cfg(all(unix, not(thalweg_portable)))]
-fn partition_on_another_mount_gets_full_recovery() {
+fn partition_on_another_mount_is_fully_scanned_after_process_kill() {
     let dirs = ["/dev/shm", "/var/tmp"].map(tempfile::tempdir_in);
     let [Ok(other), Ok(dir)] = dirs else { return println!("skipped: the test needs two file systems") };
     let link = dir.path().join("t-0");
@@ -103,7 +103,7 @@ fn partition_on_another_mount_gets_full_recovery() {
 ///
 /// Defends D4.
 #[test]
-fn fsync_mode_gets_full_recovery_after_kill() {
+fn log_in_fsync_mode_is_fully_scanned_after_process_kill() {
     let dir = tempfile::tempdir().unwrap();
     fill(&open(dir.path(), LastShutdown::Crash).0, 20);
     let (log, recovery) = open_with(dir.path(), config().durability(Durability::Fsync), LastShutdown::Kill);
@@ -113,7 +113,7 @@ fn fsync_mode_gets_full_recovery_after_kill() {
 
 /// Nothing is appended after unverified data in the same file, but a small amount is verified by the append itself.
 #[test]
-fn first_append_after_kill_rolls_unless_unverified_tail_is_small() {
+fn first_append_after_process_kill_rolls_segment_unless_little_data_is_unverified() {
     for (count, expected) in [(20, &[0][..]), (60, &[0, 60])] {
         let dir = tempfile::tempdir().unwrap();
         fill(&open(dir.path(), LastShutdown::Crash).0, count);
@@ -135,7 +135,7 @@ fn first_append_after_kill_rolls_unless_unverified_tail_is_small() {
 
 /// Damage loses only the records that contain it, both immediately and after the next recovery.
 #[test]
-fn damage_in_unverified_tail_does_not_lose_later_synced_records() {
+fn damage_in_data_of_killed_process_does_not_lose_records_synced_later() {
     for (count, is_synced) in [(20, true), (60, true), (60, false)] {
         let dir = tempfile::tempdir().unwrap();
         fill(&open(dir.path(), LastShutdown::Crash).0, count);
@@ -175,7 +175,7 @@ fn torn_last_batch_is_truncated_after_kill() {
 
 /// If the files show anything that a process kill cannot explain, full recovery runs.
 #[test]
-fn damage_not_explained_by_kill_triggers_full_recovery() {
+fn damage_that_a_process_kill_cannot_cause_triggers_full_recovery_scan() {
     let garbage: [fn(Vec<u8>) -> Vec<u8>; 3] = [
         |whole| [&whole[..], &[0xff; 5000]].concat(), // after the last batch
         |whole| [&whole[..whole.len() - 10], &[7; 10]].concat(), // inside the last batch

@@ -50,8 +50,8 @@ impl Log {
 
     /// Appends like [`append`](Log::append), but only `segment.bytes` limits the size of the batch.
     ///
-    /// A copy into a queue or a dead-letter topic may use the reserve's workspace, because it allows its source to be
-    /// deleted.
+    /// Used to copy records into a queue or a dead-letter topic. On a full disk, such a copy may use the disk space
+    /// that is reserved for queues, because the original records can be deleted afterwards.
     pub(crate) fn append_copy(&self, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
         if self.is_queue() {
             return self.context.reserve.for_move(|| self.append_once(batch, now, |_| usize::MAX), is_disk_full);
@@ -64,7 +64,7 @@ impl Log {
         if self.context.uses_reserve || is_marker(batch) {
             return reserve.with(|| self.append_once(batch, now, limit), is_disk_full);
         }
-        // Refilling the reserve takes priority over ordinary appends.
+        // Refilling the disk space reserve takes priority over ordinary appends.
         let refilled = reserve.restore_if_depleted();
         refilled
             .map_err(|error| Error::io("write to the log", &self.context.dir, error).in_partition(self.partition()))?;
@@ -94,10 +94,9 @@ impl Log {
         self.check_size(batch, limit)?; // under the lock, so that the settings cannot change
         let base_offset = writer.active.written().offset;
         record::assign_offsets(batch, base_offset, self.epochs.latest());
-        let batch = Batch::first(batch)
-            .ok()
-            .flatten()
-            .ok_or_else(|| Error::new(ErrorKind::InvalidRecord { reason: "the batch is not complete" }))?;
+        let batch = Batch::first(batch).ok().flatten().ok_or_else(|| {
+            Error::new(ErrorKind::InvalidRecord { reason: "the bytes to append are not a complete record batch" })
+        })?;
         if let Some(original) = writer.producers.find_duplicate(self, &batch, now)? {
             return Ok(AppendInfo {
                 base_offset: original.base_offset(),
@@ -111,8 +110,8 @@ impl Log {
         let rolled_on_open = self.open_for_writing(&mut writer)?;
         let rolled = self.must_roll(&mut writer, &batch, now);
         if rolled {
-            // An append that uses the reserve must not refill it here, or it would take back its own space and retry
-            // forever.
+            // An append that may use the disk space reserve must not refill the reserve here. It would take back the
+            // space that was just released for it, and retry forever.
             if !self.context.uses_reserve && !self.is_queue() && !batch.is_control() {
                 let _ = self.context.reserve.reacquire(); // refill it before creating a new file
             }
@@ -215,14 +214,14 @@ fn is_disk_full(error: &Error) -> bool {
     *error.kind() == ErrorKind::StorageFull
 }
 
-/// Returns whether the batch is a transaction marker. Readers wait for it, so it may use the reserve and is exempt from
-/// size limits.
+/// Returns whether the batch is a transaction marker. `read_committed` readers wait for markers, so a marker may use
+/// the disk space reserve and is exempt from size limits.
 fn is_marker(batch: &[u8]) -> bool {
     BatchHeader::from_prefix_unchecked(batch).is_some_and(BatchHeader::is_control)
 }
 
-/// A guard that fails the log if an append panics, because the content of the file is then unknown. It ignores a panic
-/// that started before the append, such as one that is dropping a producer.
+/// A guard that marks the log as failed if an append panics, because the content of the segment file is then unknown.
+/// It ignores a panic that started before the append, as when unwinding drops a producer that flushes its records.
 struct AppendPanicGuard<'a> {
     log: &'a Log,
     was_panicking: bool,

@@ -10,8 +10,8 @@ use crate::record::{self, BatchHeader};
 use crate::segment::MAPPED_APPEND_MAX;
 use crate::types::{Durability, Offset, Timestamp, TimestampType};
 
-/// Number of small batches that are written with `pwrite` before a write map is opened, which costs as much as several
-/// writes.
+/// Number of small batches that are written with `pwrite` before appends switch to a writable memory map. Opening that
+/// map costs as much as several writes.
 const WRITES_BEFORE_MAPPING: u32 = 8;
 
 /// The conditions under which a batch may be appended through the current write map.
@@ -130,7 +130,7 @@ impl Log {
             return; // the next batch takes the regular path, which rolls
         }
         self.grow_workspace(usize::MAX); // mapped appends do not grow the queue's workspace, so do it now
-        // Refilling the reserve takes priority over allocating a write map.
+        // Refilling the disk space reserve takes priority over allocating file space for a write map.
         let may_map = config.get_durability() == Durability::Os
             && !writer.must_roll
             && self.context.reserve.restore_if_depleted().is_ok();
@@ -139,7 +139,8 @@ impl Log {
         let (Some(timestamp_max), Some(segment_writer)) = (timestamp_max.filter(|_| may_map), segment_writer) else {
             return;
         };
-        // The write map can extend to the segment's capacity, which a lowered `segment.bytes` no longer allows.
+        // A write map can extend up to the segment's capacity. Do not open one if `segment.bytes` has since been
+        // lowered below that capacity.
         let is_possible = segment_writer.capacity() <= self.segment_bytes() && segment_writer.supports_write_maps();
         if is_possible && active.open_write_map(segment_writer).is_ok() {
             let size_max = config.get_max_message_bytes().min(MAPPED_APPEND_MAX as usize);
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn write_map_stays_open_only_while_used_with_os_durability() {
+    fn writable_mmap_is_closed_when_idle_and_used_only_with_os_durability() {
         let dir = tempfile::tempdir().unwrap();
         let config = TopicConfig::new().durability(Durability::Os);
         let log = open(dir.path(), ReadMode::Mmap, &config);
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_check_trims_tail_left_after_large_batch() {
+    fn idle_check_trims_zeros_preallocated_for_mmap_after_a_large_batch() {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path(), ReadMode::Mmap, &TopicConfig::new().durability(Durability::Os));
         (0..20).for_each(|number| _ = append(&log, number, 1000, 100));
@@ -337,7 +338,7 @@ mod tests {
 
     /// A mapped append must update the producer state like any other.
     #[test]
-    fn duplicate_of_mapped_append_is_detected() {
+    fn retry_of_batch_appended_through_mmap_is_detected_as_duplicate() {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path(), ReadMode::Mmap, &TopicConfig::new().durability(Durability::Os));
         (0..30).for_each(|number| _ = append(&log, number, 1000, 100));

@@ -32,8 +32,8 @@ pub(super) struct LogWriter {
     active: Arc<Segment>,
     /// The writer of the active segment, opened by this process's first append.
     segment_writer: Option<SegmentWriter>,
-    /// The time of this process's first append to the active segment. It determines the age if the records have no
-    /// timestamps.
+    /// The time of this process's first append to the active segment. If the records have no timestamps, the segment's
+    /// age for `segment.ms` is measured from this time.
     first_append: Option<Timestamp>,
     /// The random amount by which the active segment rolls earlier than `segment.ms`. Drawn on first use.
     jitter: Option<Duration>,

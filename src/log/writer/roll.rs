@@ -19,8 +19,8 @@ impl Log {
     /// Follows Kafka's `LogSegment.shouldRoll`, without the condition for a full index, because indexes grow in memory.
     pub(super) fn must_roll(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
         let (base, end) = (writer.active.base(), writer.active.written());
-        // A segment that was already larger than `segment.bytes` when it was opened has a larger map, but the same
-        // limit.
+        // A segment that was already larger than `segment.bytes` when it was opened has a larger capacity, but
+        // `segment.bytes` still limits appends to it.
         let capacity = writer.segment_writer.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
         let full = u64::from(end.file_pos) + batch.size() as u64 > u64::from(capacity)
             || self.is_large_for_queue(end.file_pos);
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jitter_is_spread_below_its_limit() {
+    fn segment_roll_jitter_varies_and_stays_below_its_limit() {
         assert_eq!(random_below(Duration::ZERO), Duration::ZERO);
         let drawn: Vec<_> = (0..100).map(|_| random_below(Duration::from_secs(1000))).collect();
         assert!(drawn.iter().all(|drawn| *drawn < Duration::from_secs(1000)));

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn reused_compressor_matches_a_fresh_one() {
+    fn reused_compressor_produces_same_output_as_a_new_one() {
         let mut used = Compressor::default();
         for (seed, len) in [(1, 100_000), (2, 10), (3, 0), (4, 70_000), (5, 0), (6, 65_536), (7, 1)] {
             for (compression, level) in

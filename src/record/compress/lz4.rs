@@ -103,7 +103,8 @@ fn decompress_block(
 /// A reusable LZ4 frame encoder.
 pub(super) type FrameWriter = FrameEncoder<Vec<u8>>;
 
-/// An empty frame, as Kafka's clients write it. The encoder only produces one as its very first frame.
+/// The bytes of an empty LZ4 frame, as Kafka's clients write it. They are hard-coded because a reused encoder cannot
+/// produce an empty frame after its first frame.
 const EMPTY: [u8; 11] = [0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82, 0, 0, 0, 0];
 
 pub(super) fn compress(state: &mut Option<FrameWriter>, input: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {

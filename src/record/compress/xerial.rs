@@ -4,7 +4,7 @@
 use super::{Compression, DecompressBuffer, Malformed};
 use crate::types::resize_with_zeros;
 
-/// Magic, version 1, lowest compatible version 1.
+/// The header of a snappy-java stream: the magic bytes, format version 1, and lowest compatible version 1.
 const HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 const MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// The first four bytes of the magic. In place of a block length, they mark the start of a concatenated stream.

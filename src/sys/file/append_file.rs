@@ -31,8 +31,8 @@ pub(crate) struct AppendFile {
     published: Arc<AtomicU32>,
     /// Held throughout an append, so that two appends never write to the same position.
     writing: Mutex<PreallocatedTail>,
-    /// The published end when the last sync started. Appends read it; a stale value only affects when zeros are next
-    /// written ahead.
+    /// The number of appended bytes when the last sync started. Appends use it to decide whether to pre-write zeros
+    /// after the end of the file. A stale value only affects when that happens next.
     synced_to: AtomicU32,
     /// Whether appends write zeros ahead of the end, to make later syncs cheaper.
     zeroes_ahead: bool,
@@ -41,8 +41,9 @@ pub(crate) struct AppendFile {
 /// State of the preallocated tail: the part of the file after the appended bytes.
 #[derive(Debug)]
 struct PreallocatedTail {
-    /// Length of the file. What was preallocated through this value holds zeros, never old data. A tail that the file
-    /// already had when it was opened has unknown content.
+    /// Length of the file, including the preallocated space after the appended bytes. Space that was preallocated since
+    /// the file was opened holds zeros, never old data. Space that the file already had when it was opened has unknown
+    /// content.
     file_end: u64,
     /// Position up to which the tail was actually written with zeros, and not just allocated.
     zeroed_end: u64,
@@ -267,8 +268,9 @@ impl AppendFile {
         let file = self.handle.get().map_err(WriteFailure::RolledBack)?;
         self.handle.dirty.store(true, Ordering::Release); // before the write: eviction may follow right after it
         if let Err(error) = file.write_at(bytes, u64::from(start)) {
-            // The write may be partial. Readers cannot see those bytes, but the next append must not find them.
-            // Truncating also drops the preallocated tail, so the file grows with each append from now on.
+            // The failed write may have been partial. Readers cannot see those bytes, but they must be truncated before
+            // the next append. Truncating also drops the preallocated space, so the file grows with each append from
+            // now on.
             if !is_disk_full_error(&error) {
                 self.handle.open_files.running.remove();
             }
@@ -470,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_and_trim_preserve_appended_bytes() {
+    fn preallocating_and_trimming_the_file_preserve_appended_bytes() {
         let (dir, file) = new_file(10_000);
         let len = || std::fs::metadata(dir.path().join("x.log")).unwrap().len();
         file.append(b"hello").unwrap();
@@ -491,7 +493,7 @@ mod tests {
 
     /// Defends D15.
     #[test]
-    fn reserve_replaces_stale_tail_with_zeros() {
+    fn preallocation_replaces_stale_bytes_after_the_end_with_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
         let path = dir.path().join("x.log");
@@ -504,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_written_ahead_of_small_durable_appends_only() {
+    fn file_is_zero_filled_ahead_only_for_small_appends_that_will_be_synced() {
         let (dir, file) = new_file(4 << 20);
         let len = || std::fs::metadata(dir.path().join("x.log")).unwrap().len();
         let (mut lens, mut end) = (vec![], 0);

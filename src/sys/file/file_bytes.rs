@@ -43,8 +43,9 @@ pub(in crate::sys) enum PreadFile {
     Evictable(Arc<EvictableFile>),
 }
 
-/// Whether mapping a file has ever failed in this process. Any thread that opens a file may set it. A stale `false`
-/// lets the server send one more response that is larger than intended.
+/// Whether mapping a file has ever failed in this process. Any thread that opens a file may set it. The server reads it
+/// to limit the size of responses that must be copied, so a stale `false` only lets one more oversized response
+/// through.
 static HAS_MAP_FAILED: AtomicBool = AtomicBool::new(false);
 
 fn on_map_failed(error: &io::Error) {
@@ -223,7 +224,8 @@ impl FileBytes {
     }
 }
 
-/// Below this length, read-ahead of cached pages costs less than the probe that would avoid it.
+/// For ranges shorter than this many bytes, read-ahead is requested without first checking whether they are cached,
+/// because the check would cost more than a redundant request.
 const PROBED_MIN: usize = 256 * 1024;
 
 /// Chunk size for reads whose only purpose is to fill the page cache.
@@ -264,7 +266,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(any(not(unix), thalweg_portable), ignore = "this platform has no maps")]
-    fn only_published_bytes_are_readable_in_both_modes() {
+    fn only_published_bytes_are_readable_with_both_mmap_and_pread() {
         for mode in MODES {
             let (_dir, file) = open(b"hello world");
             let read = || PreadFile::Open(Arc::clone(&file));

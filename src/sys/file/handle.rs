@@ -22,11 +22,12 @@ pub(in crate::sys) struct EvictableFile {
     /// Whether a sync has failed. Locked throughout each sync, because the kernel reports a write-back error to only
     /// one caller: a concurrent or later sync would succeed although the data is lost.
     pub(in crate::sys) sync_failed: Mutex<bool>,
-    /// Whether the descriptor is synced before it is evicted. Otherwise a write-back error could be lost in two ways. A
-    /// read-only process that syncs the same file can consume the error, which a descriptor opened later then never
-    /// sees. And the kernel may forget the error while the file is neither open nor mapped.
+    /// Whether the file is synced before its descriptor is closed by eviction. Without that sync, a write-back error
+    /// could be lost in two ways. First, a read-only process that syncs the same file can consume the error, and a
+    /// descriptor that is opened later never sees it. Second, the kernel may forget the error while the file is neither
+    /// open nor mapped.
     pub(in crate::sys) syncs_before_close: AtomicBool,
-    /// Set before the path may be reused for another file. The file is then never reopened.
+    /// Whether the file must never be reopened. Set before its path may be reused for another file.
     pub(in crate::sys) retired: Arc<AtomicBool>,
 }
 

@@ -102,12 +102,12 @@ impl OpenFiles {
         OpenFiles::with_mode(ReadMode::Mmap, handles_max, maps_max)
     }
 
-    /// Creates the limits on descriptors and maps. Falls back to `pread` if the platform has no maps. In that mode
-    /// sealed segments need descriptors too, and get at most `handles_max` of them.
+    /// Creates the limits on open descriptors and memory maps. Falls back to `pread` if the platform has no maps. In
+    /// that mode sealed segments need descriptors too, and get at most `handles_max` of them.
     ///
-    /// Maps of active segments have a separate limit, because most reads go to them. It is half of what the system
-    /// allows per process, or `maps_max` if the user has lowered that. Sealed segments hold their indexes in memory
-    /// while they are mapped.
+    /// Maps of active segments have a separate limit, because most reads go to them. That limit is half of the maps
+    /// that the system allows per process, or `maps_max` if the user has set it below the default. Sealed segments hold
+    /// their indexes in memory while they are mapped.
     pub(crate) fn with_mode(read_mode: ReadMode, handles_max: usize, maps_max: usize) -> Arc<Self> {
         let read_mode = if maps_allowed() == 0 { ReadMode::Pread } else { read_mode };
         let active_maps_max = if maps_max < MAPS_MAX_DEFAULT { maps_max } else { maps_allowed() / 2 };

@@ -28,8 +28,8 @@ pub(crate) fn describe_damage(disk: &dyn Disk, path: &Path) -> &'static str {
 
 /// Creates an empty file under a temporary name.
 ///
-/// After a power cut, such a name can reappear as a second link to the file that it was renamed to. Truncating it would destroy
-/// that file, so it is unlinked first.
+/// After a power cut, an earlier temporary name can reappear as a second hard link to the file that it was renamed to.
+/// Truncating through that name would destroy the renamed file, so the name is unlinked first.
 pub(crate) fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
     match disk.entry(path) {
         Ok(entry) if !entry.is_dir && entry.names > 1 => disk.remove_file(path)?,

@@ -17,8 +17,8 @@ pub struct SimulatedClock(Arc<ClockState>);
 
 #[derive(Debug)]
 struct ClockState {
-    /// Lies far in the real past, so that the system treats every deadline on this clock as expired and never blocks on
-    /// it.
+    /// The instant at which the simulated clock starts. It lies far in the real past, so that the system treats every
+    /// deadline on this clock as expired and never blocks on it.
     start: Instant,
     elapsed_us: AtomicU64,
     /// The simulated boot id, which distinguishes this clock from others.
@@ -33,7 +33,7 @@ const START_MS: Timestamp = 1_700_000_000_000;
 /// Microseconds by which each reading of the monotonic time advances the clock.
 const TICK_PER_READ_US: u64 = 100;
 
-/// How far the start lies in the past.
+/// How long before the real current time the simulated monotonic clock starts.
 const START_AGE: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 impl SimulatedClock {

@@ -164,7 +164,8 @@ impl FileContent {
         let mut content = [&*self.stable, &self.tail].concat();
         let stale_end = content.len() as u64;
         resize_with_zeros(&mut content, len.next_multiple_of(PAGE) as usize);
-        // Use a separate generator, so that the bytes beyond the end do not influence the file's content.
+        // Use a separate random generator for the bytes beyond the end of the file, so that they do not influence the
+        // random choices for the file's content.
         let mut beyond_end = Random::new(len, stable_len ^ chance.content);
         for (page, changes) in &self.pages {
             for sector in 0..PAGE / SECTOR {
@@ -182,7 +183,8 @@ impl FileContent {
                     garble(&mut content, start, range.end.min(len), random);
                 }
                 if survive > 0 {
-                    // The sector comes from the cache, which has zeros in place of the stale bytes.
+                    // This sector was written from the page cache, which has zeros where the device had stale bytes
+                    // beyond the end of the file.
                     let stale = start.max(stable_len) as usize..range.end.min(stale_end) as usize;
                     content.get_mut(stale).unwrap_or_default().fill(0);
                 }

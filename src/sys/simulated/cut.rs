@@ -124,7 +124,7 @@ impl Survived {
         self.tails.iter().filter_map(|(inode, tail)| Some((self.written.get(inode)?.as_path(), tail.as_slice())))
     }
 
-    /// Returns every name with its file's content, for comparing the results of two cuts.
+    /// Returns every file name with its content, for comparing the results of two simulated power cuts.
     #[cfg(test)]
     pub(crate) fn content(&self) -> impl Ord + use<> {
         let names = self.dirs.iter().flat_map(|(dir, names)| names.iter().map(move |entry| (*dir, entry)));

@@ -82,8 +82,9 @@ impl Device {
         self.files.get_mut(&inode)
     }
 
-    /// Makes the pending changes to the entries of `dir` durable. Drops earlier pending changes of the same links or
-    /// target names in other directories, because they must not be applied after the newer change.
+    /// Makes the pending changes to the entries of `dir` durable. Also discards older pending changes in other
+    /// directories that affect the same hard links or target names, because a power cut must not apply them after the
+    /// newer change.
     fn sync_dir(&mut self, dir: Inode) {
         let mut still_pending: Vec<EntryChange> = Vec::new();
         for change in std::mem::take(&mut self.pending) {
@@ -112,7 +113,8 @@ impl Device {
         }
     }
 
-    /// Restores about half of the former names, unless they have been reused.
+    /// Makes about half of the file names that were renamed or removed reappear, unless they have been reused. This
+    /// simulates a power cut on Btrfs.
     fn resurrect(&self, names: &mut DirectoryTree, seed: u64) {
         let mut random = Random::new(seed, u64::MAX);
         for (entry_name, link, inode) in self.former.iter().filter(|_| random.chance(4)) {

@@ -1,6 +1,6 @@
 //! A seeded random number generator.
 
-/// SplitMix64.
+/// A seeded pseudo-random number generator that uses the SplitMix64 algorithm.
 #[derive(Clone, Debug)]
 pub(super) struct Random(u64);
 

@@ -21,14 +21,16 @@ pub(super) const ROOT: Inode = 0;
 pub(super) struct DiskState {
     /// An id that is unique among the simulated disks of this process.
     pub(super) id: u64,
-    /// The initial state for a replay: pre-existing files, recorded on first access, and the inodes of new files.
+    /// The state from which a simulated power cut replays the changes: pre-existing files, recorded on first access,
+    /// and the inodes of new files.
     initial: Vec<DiskChange>,
     changes: Vec<DiskChange>,
     /// The public description of each entry of `changes`, at the same index.
     operations: Vec<Operation>,
     /// The device state after all of `changes`.
     pub(super) device: Device,
-    /// A cached replay for simulating cuts: the number of changes applied, and the resulting device state.
+    /// A cache for simulating power cuts: the number of logged changes that were replayed, and the resulting device
+    /// state.
     replay: Option<(usize, Device)>,
     tree: HashMap<Inode, BTreeMap<String, (Link, Inode)>>,
     nodes: Vec<InodeState>,

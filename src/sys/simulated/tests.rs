@@ -131,7 +131,7 @@ fn file_sync_and_directory_sync_are_independent() {
 }
 
 #[test]
-fn sectors_survive_independently() {
+fn unsynced_sectors_survive_power_cut_independently_of_each_other() {
     let fixture = fixture();
     let file = fixture.durable("f", &[1; 4 * 512]);
     file.write_at(&[2; 4 * 512], 0).unwrap();
@@ -148,7 +148,7 @@ fn sectors_survive_independently() {
 }
 
 #[test]
-fn length_and_content_survive_independently() {
+fn unsynced_file_length_and_content_survive_power_cut_independently() {
     let fixture = fixture();
     let file = fixture.durable("f", b"old");
     file.reserve(1000).unwrap();
@@ -191,7 +191,7 @@ fn unsynced_rename_and_removal_can_be_undone() {
 }
 
 #[test]
-fn unsynced_rename_chain_leaves_exactly_one_name() {
+fn power_cut_after_several_unsynced_renames_leaves_file_with_exactly_one_name() {
     let fixture = fixture();
     fixture.durable("a", b"a");
     fixture.disk.rename(&fixture.path.join("a"), &fixture.path.join("b")).unwrap();
@@ -297,7 +297,7 @@ fn rewriting_one_byte_makes_the_whole_page_dirty() {
 }
 
 #[test]
-fn drop_cache_has_no_effect_when_switched_off_or_mapped() {
+fn dropping_page_cache_has_no_effect_if_disabled_or_if_file_is_mapped() {
     for pinned in [false, true] {
         let fixture = fixture();
         let file = fixture.durable("f", b"old");
@@ -321,7 +321,7 @@ fn drop_cache_has_no_effect_when_switched_off_or_mapped() {
 }
 
 #[test]
-fn writeback_error_reaches_each_open_descriptor_and_later_ones_until_reported() {
+fn writeback_error_is_seen_by_all_open_descriptors_and_by_new_ones_if_unreported() {
     let fixture = fixture();
     let path = fixture.path.join("f");
     let [one, two] = [fixture.durable("f", b"old"), fixture.disk.open(&path, OpenMode::Write).unwrap()];
@@ -339,7 +339,7 @@ fn writeback_error_reaches_each_open_descriptor_and_later_ones_until_reported() 
 }
 
 #[test]
-fn switched_off_sync_succeeds_without_making_data_durable() {
+fn disabled_sync_reports_success_without_making_data_durable() {
     let fixture = fixture();
     fixture.disk.switch_off(SyncPoint::Commit);
     let file = fixture.create("f");

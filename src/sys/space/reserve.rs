@@ -10,11 +10,12 @@ use crate::sys::disk::{Disk, DiskFile, OpenMode};
 /// Name of the file in the data directory that holds the reserved space. Its content is irrelevant.
 pub(in crate::sys) const RESERVE_FILE: &str = "thalweg.reserve";
 
-/// Bytes released per step: several blocks, enough for a few commits and a checkpoint.
+/// Bytes of the disk space reserve that are released at a time: several blocks, enough for a few offset commits and a
+/// checkpoint.
 const RELEASE_STEP: u64 = 64 * 1024;
 
-/// If the disk had less space than this for the reserve on open, the reserve grows to this size once space is
-/// available.
+/// If the disk was so full on open that the disk space reserve got fewer bytes than this, the reserve later grows to at
+/// most this size once space is available.
 const REGROWN_MAX: u64 = 1 << 20;
 
 /// Emergency disk space and inodes. Deleting records and topics, committing offsets and closing cleanly must work even
@@ -27,10 +28,11 @@ const REGROWN_MAX: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Reserve {
     held: Mutex<ReservedResources>,
-    /// Whether part of the reserve may have been released. Any thread that finds the disk full sets it, and it is
-    /// cleared under the `held` lock. A stale value costs one more failed write.
+    /// Whether part of the disk space reserve may have been released. Any thread that finds the disk full sets this
+    /// flag, and it is cleared under the `held` lock. A stale value costs one more failed write.
     is_depleted: AtomicBool,
-    /// Whether the disk was full, and the reserve has not been complete since. A stale value delays reclaiming by one write.
+    /// Whether a write has found the disk full, and the disk space reserve has not been fully restored since. A stale
+    /// value delays reclaiming disk space by one write.
     is_disk_full: AtomicBool,
     /// The number of attempts to reacquire space. Incremented under the `held` lock after each attempt.
     attempts: AtomicU64,
@@ -41,7 +43,8 @@ pub(crate) struct Reserve {
 struct ReservedResources {
     space: Option<ReserveFile>,
     inodes: Option<SpareFiles>,
-    /// Number of operations that are making their last attempt. No space is reacquired while it is nonzero.
+    /// Number of operations that have used up their share of the disk space reserve and are retrying one last time. No
+    /// space is reacquired while it is nonzero.
     last_attempts: usize,
 }
 
@@ -50,30 +53,33 @@ struct ReserveFile {
     file: Arc<dyn DiskFile>,
     /// The part of `store.reserve.bytes` that could be allocated.
     base: u64,
-    /// The minimum that `base` should grow to.
+    /// The size in bytes to which `base`, the fixed part of the disk space reserve, should at least grow once space is
+    /// available.
     base_target: u64,
     workspace: u64,
     /// Current length of the reserve file in bytes.
     len: u64,
 }
 
-/// How much of the reserve an operation may use. Each variant leaves space for those listed before it, whose operations
-/// free space.
+/// How much of the disk space reserve an operation may use. The reserve has a fixed base and a workspace for queues.
+/// Each variant leaves some space for the operations of the variants listed before it, which free disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReserveAllowance {
     All,
-    /// All but half of the base.
+    /// The operation may use the whole disk space reserve except for half of its fixed base.
     Half,
-    /// All but half of the base and a quarter of the workspace.
+    /// The operation, which copies a queued job, may use the whole disk space reserve except for half of its fixed base
+    /// and a quarter of the workspace for queues.
     Move,
-    /// A quarter of the workspace.
+    /// The operation, which appends new jobs, may use a quarter of the disk space that is reserved as workspace for
+    /// queues.
     Push,
 }
 
 impl Reserve {
-    /// Reserves up to `bytes` of space in `dir`, and a few inodes. Errors only make the reserve smaller or empty,
-    /// because they should not prevent the broker from opening. If the existing file is longer than `bytes`, the excess
-    /// becomes the workspace.
+    /// Reserves up to `bytes` of disk space in `dir`, and a few inodes. Errors only make the reserve smaller or empty,
+    /// because they should not prevent the broker from opening. If the existing reserve file is longer than `bytes`,
+    /// the excess is kept as workspace for draining queues.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path, bytes: u64) -> Self {
         if bytes == 0 {
             let _ = disk.remove_file(&dir.join(RESERVE_FILE)); // usually absent
@@ -88,8 +94,8 @@ impl Reserve {
         Reserve { held, is_disk_full, ..Reserve::default() }
     }
 
-    /// Runs `work`. Whenever it fails for lack of space, releases part of the reserve and retries, until the reserve is
-    /// used up.
+    /// Runs `work`. Whenever it fails for lack of space, releases part of the disk space reserve and retries, until the
+    /// reserve is used up.
     pub(crate) fn with<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -103,8 +109,8 @@ impl Reserve {
         self.with_allowance(ReserveAllowance::All, work, is_disk_full_error)
     }
 
-    /// Like [`with`](Reserve::with), for work that might use up the reserve: half of the base is kept for other
-    /// operations.
+    /// Like [`with`](Reserve::with), but for work that might use up the disk space reserve. Half of the reserve's fixed
+    /// part is kept for other operations.
     pub(crate) fn with_half<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -118,7 +124,8 @@ impl Reserve {
         self.with_allowance(ReserveAllowance::Half, work, is_disk_full_error)
     }
 
-    /// Runs `work`, which copies a job that is already on the disk, and lets it use most of the workspace.
+    /// Runs `work`, which copies a queued job that is already on the disk. On a full disk, `work` may use most of the
+    /// disk space that is reserved for queues.
     pub(crate) fn for_move<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -127,9 +134,11 @@ impl Reserve {
         self.with_allowance(ReserveAllowance::Move, work, is_out_of_space)
     }
 
-    /// Runs `work`, which appends new jobs, and lets it use a small part of the workspace.
+    /// Runs `work`, which appends new jobs. On a full disk, `work` may use a small part of the disk space that is
+    /// reserved for queues.
     ///
-    /// The append that finds the disk full thus succeeds, and the next one knows in advance that it must reclaim space.
+    /// The append that first finds the disk full thus succeeds, and the next append knows in advance that it must
+    /// reclaim space.
     pub(crate) fn for_push<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -156,14 +165,15 @@ impl Reserve {
             if self.attempts.load(Ordering::Acquire) == attempts {
                 return outcome;
             }
-            // An allocation that fails holds all free space for a moment, so another thread may have caused the error.
+            // Retry one last time while no thread may refill the disk space reserve. A refill that fails takes all free
+            // space for a moment, so another thread's refill may have caused the error.
             self.held.lock().last_attempts += 1;
             let _last = LastAttempt(self);
             return work();
         }
     }
 
-    /// Releases one step of the reserve. Returns false if `allowance` allows no more.
+    /// Releases one more portion of the disk space reserve. Returns false if `allowance` allows no more.
     fn release(&self, allowance: ReserveAllowance) -> bool {
         let mut held = self.held.lock();
         let inodes = held.inodes.as_mut().filter(|_| allowance != ReserveAllowance::Push);
@@ -179,7 +189,7 @@ impl Reserve {
         self.is_disk_full.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the disk was full, and the reserve has not been complete since.
+    /// Returns whether a write has found the disk full, and the disk space reserve has not been fully restored since.
     #[inline]
     pub(crate) fn is_disk_full(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed)
@@ -232,7 +242,8 @@ impl Reserve {
         }
     }
 
-    /// Raises the workspace to `bytes`. If the disk has no room for that, the reserve counts as incomplete.
+    /// Raises the disk space that is reserved for draining queues to `bytes`. If the disk has no space for that, the
+    /// reserve is marked as depleted.
     pub(crate) fn grow_workspace(&self, bytes: u64) {
         let mut held = self.held.lock();
         let Some(file) = held.space.as_mut().filter(|file| file.workspace < bytes) else { return };
@@ -242,7 +253,7 @@ impl Reserve {
         }
     }
 
-    /// Lowers the workspace to `bytes`.
+    /// Lowers the disk space that is reserved for draining queues to `bytes`.
     pub(crate) fn shrink_workspace(&self, bytes: u64) {
         let mut held = self.held.lock();
         let Some(file) = held.space.as_mut().filter(|file| bytes < file.workspace) else { return };
@@ -263,7 +274,8 @@ impl Drop for LastAttempt<'_> {
 }
 
 impl ReserveFile {
-    /// Returns `None` if the file system cannot reserve space.
+    /// Opens or creates the file that holds the disk space reserve. Returns `None` if the file system cannot
+    /// preallocate space.
     fn open(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<Option<Self>> {
         let path = dir.join(RESERVE_FILE);
         let file = disk.open(&path, OpenMode::Write).or_else(|error| {
@@ -319,7 +331,7 @@ impl ReserveFile {
         Ok(())
     }
 
-    /// Returns false if the file system cannot reserve space.
+    /// Preallocates the reserve file up to `len` bytes. Returns false if the file system cannot preallocate space.
     fn grow_to(&mut self, len: u64) -> io::Result<bool> {
         let is_supported = self.file.reserve(len).inspect_err(|_| {
             let _ = self.file.set_len(self.len); // undo a partial allocation
@@ -377,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_is_released_in_steps_and_reacquired() {
+    fn disk_space_reserve_is_released_in_steps_and_reacquired() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if fixture.len() == 0 {
@@ -391,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_is_finite_and_released_only_for_disk_full_errors() {
+    fn disk_space_reserve_is_finite_and_released_only_for_disk_full_errors() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if fixture.len() == 0 {
@@ -405,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn with_half_keeps_half_of_the_reserve() {
+    fn operation_limited_to_half_of_disk_space_reserve_leaves_other_half_available() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if cfg!(any(not(target_os = "linux"), thalweg_portable)) {
@@ -418,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn reacquiring_the_reserve_fails_while_the_disk_is_full() {
+    fn reacquiring_disk_space_reserve_fails_while_the_disk_is_full() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if fixture.len() == 0 || !reserve.release(ReserveAllowance::All) {
@@ -454,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_of_zero_bytes_removes_the_reserve_files() {
+    fn setting_disk_space_reserve_to_zero_removes_its_files() {
         let fixture = ReserveFixture::new();
         drop(fixture.open(RESERVE_LEN));
         let reserve = fixture.open(0);

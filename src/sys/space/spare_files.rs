@@ -6,8 +6,9 @@ use super::reserve::RESERVE_FILE;
 use crate::sync::Arc;
 use crate::sys::disk::{Disk, OpenMode};
 
-/// Number of spare files. Deleting a topic or records needs one inode at a time, or two if a segment is rolled. Several
-/// deletions can run concurrently, and a less urgent index file may take a freed inode first.
+/// Number of empty files that are kept to reserve inodes. Deleting a topic or records needs one inode at a time, or two
+/// if a segment is rolled. The number is higher because several deletions can run concurrently, and a new index file
+/// may take a freed inode first.
 const SPARE_FILE_COUNT: usize = 6;
 
 /// Empty files in the data directory. Deleting one frees its inode for another file.

@@ -11,8 +11,8 @@ use rustix::io::Errno;
 
 /// An io_uring instance that is used only to sync files.
 pub(in crate::sys) struct Ring {
-    /// Taken out while a batch of syncs runs. If the batch cannot finish, the ring is closed. The next batch then opens
-    /// a new ring, and so never sees the old batch's completions.
+    /// The io_uring instance, which is taken out of this field while a batch of syncs runs. If the batch cannot finish,
+    /// the instance is closed. The next batch then opens a new one, and so never sees the old batch's completions.
     ring: Option<IoUring>,
 }
 
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_ring_is_reopened() {
+    fn closed_io_uring_is_reopened_by_the_next_sync() {
         let Ok(mut ring) = Ring::open() else { return println!("skipped: no io_uring here") };
         let file = tempfile::tempfile().unwrap();
         ring.ring = None;
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn files_beyond_ring_capacity_are_left_to_the_caller() {
+    fn files_beyond_io_uring_capacity_are_left_for_the_caller_to_sync() {
         let Ok(mut ring) = Ring::open() else { return println!("skipped: no io_uring here") };
         let file = tempfile::tempfile().unwrap();
         let results = ring.sync(&vec![&file; Ring::ENTRIES + 3]);

@@ -95,7 +95,7 @@ impl SyncMany {
     }
 }
 
-/// These tests need Linux, which offers files that cannot be synced.
+/// These tests need Linux, because they provoke sync errors with special files that Linux cannot sync.
 #[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn each_result_matches_a_single_file_sync() {
+    fn syncing_files_together_gives_same_results_as_syncing_each_alone() {
         let (good, bad) = (dirty_files(200), bad_files());
         let read_only = File::open("/proc/self/exe").unwrap();
         for sync_many in methods() {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_ring_does_not_block_other_callers() {
+    fn busy_io_uring_does_not_block_syncs_of_other_callers() {
         let sync_many = SyncMany::new(SyncMethod::IoUring);
         let Some(Ok(ring)) = sync_many.ring() else { return println!("skipped: no io_uring here") };
         let _taken = ring.lock();
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn single_file_sync_does_not_open_the_ring() {
+    fn syncing_a_single_file_does_not_open_an_io_uring() {
         let sync_many = SyncMany::new(SyncMethod::IoUring);
         let file = tempfile::tempfile().unwrap();
         assert!(sync_many.sync(&[]).is_empty());

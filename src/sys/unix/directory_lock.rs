@@ -94,8 +94,9 @@ fn lock_file(dir: BorrowedFd<'_>, name: &str) -> Result<File, LockFailure> {
     Ok(file)
 }
 
-/// Locks the marker file. Returns `None` if it does not exist yet, or if it is locked but hard-linked, since the holder
-/// may be using a copy of the directory. In those cases, and if the system cannot lock the file, only the lock file
+/// Locks the marker file, which protects the data directory even if the lock file is deleted. Returns `None` if the
+/// marker file does not exist yet, or if the system cannot lock it. Also returns `None` if it is locked but has several
+/// hard links, because the holder may be using a hard-linked copy of the directory. In these cases only the lock file
 /// protects the directory.
 fn lock_marker(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Option<File>, LockFailure> {
     let Ok(marker) = open(dir, files.marker, OFlags::RDONLY) else { return Ok(None) };
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicated_descriptor_does_not_keep_the_lock() {
+    fn directory_lock_is_released_even_if_its_descriptor_was_duplicated() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("mark"), "").unwrap();
         let locked = lock(&dir).unwrap();
@@ -194,7 +195,7 @@ mod tests {
 
     /// A hard-linked copy shares the marker file, but has its own lock file.
     #[test]
-    fn hard_linked_copy_can_be_locked_independently() {
+    fn hard_linked_copy_of_locked_directory_can_be_locked_independently() {
         let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::fs::write(dir.path().join("mark"), "").unwrap();
         std::fs::hard_link(dir.path().join("mark"), copy.path().join("mark")).unwrap();
@@ -204,7 +205,7 @@ mod tests {
 
     /// When two processes open a new directory concurrently, the rejected one holds the marker's lock briefly.
     #[test]
-    fn lock_owner_waits_for_briefly_locked_marker() {
+    fn lock_owner_waits_to_lock_marker_file_that_a_competitor_briefly_holds() {
         let dir = tempfile::tempdir().unwrap();
         let handle = File::open(dir.path()).unwrap();
         let mut locked = lock(&dir).unwrap();

@@ -128,9 +128,9 @@ impl PinnedDirectory {
             let now = self.current_path().map(|path| path.display().to_string());
             match now.as_deref() {
                 Some(now) if now.ends_with(" (deleted)") => {
-                    format!("{REPLACED}, which was deleted along with its records")
+                    format!("{REPLACED}, and the original directory was deleted along with its records")
                 }
-                Some(now) => format!("{REPLACED}: its records are in {now}"),
+                Some(now) => format!("{REPLACED}; the original directory with the records is now at {now}"),
                 None => REPLACED.to_owned(),
             }
         } else {

@@ -47,9 +47,9 @@ impl MapPermit {
     }
 }
 
-/// Returns the address space budget for all maps, given that they currently use `mapped` bytes. It is a quarter of the
-/// `RLIMIT_AS` that the rest of the process leaves unused, or half of the address space if there is no limit. The limit
-/// is read on each call, because a process can lower it.
+/// Returns the bytes of address space that all maps of log files may use, given that they currently use `mapped` bytes.
+/// With an `RLIMIT_AS` limit, this is a quarter of what the rest of the process leaves unused. Without a limit, it is
+/// half of the address space. The limit is read on each call, because a process can lower it.
 fn bytes_allowed(mapped: usize) -> usize {
     let unlimited = address_space() / 2;
     let Some(limit) = getrlimit(LIMIT).current else { return unlimited };
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejected_map_is_not_counted() {
+    fn mmap_denied_by_the_budget_does_not_count_against_the_budget() {
         static MAPS: MapTotals = MapTotals::new();
         let totals = || (MAPS.count.load(Ordering::Relaxed), MAPS.bytes.load(Ordering::Relaxed));
         for (bytes_allowed, granted) in [(1000, 30), (125, 12)] {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn quarter_of_the_map_limit_is_left_to_the_application() {
+    fn quarter_of_the_process_mmap_limit_is_left_to_the_application() {
         let count = AtomicUsize::new(0);
         assert_eq!((0..100).filter(|_| try_increment(&count, 40)).count(), 30);
         count.fetch_sub(1, Ordering::Relaxed);

@@ -20,8 +20,8 @@ use super::mapping::identity;
 /// Checks whether the pages of a mapped file are in memory. It holds no file descriptor between queries.
 #[derive(Debug)]
 pub(super) enum CacheProbe {
-    /// Residency is not reported. As with `mincore`, a user who may not write a file must not learn which parts others
-    /// read.
+    /// The probe never reports pages as cached, because the user may not write the file. As with `mincore`, such a user
+    /// must not learn which parts of the file others have read.
     Forbidden,
     /// The file is on tmpfs, so it is always in memory.
     InMemory,
@@ -48,7 +48,7 @@ impl CacheProbe {
     /// Returns whether `mapped`, which maps the file from byte `pos`, is known to be in memory. Does not wait for the
     /// device.
     pub(super) fn is_resident(&self, mapped: &[u8], pos: u64) -> bool {
-        // For a long range, checking the page table is faster than copying it.
+        // For a long range, checking the page table is faster than probing the range with reads, which copy its bytes.
         let is_long = SCRATCH_LEN < mapped.len() && matches!(self, CacheProbe::OnDevice { .. });
         (is_long && is_in_page_table(mapped))
             || self.probe(mapped, |file| reads_without_waiting(file, pos, mapped.len()))
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn probing_a_cold_file_leaves_it_cold() {
+    fn checking_whether_file_is_cached_does_not_leave_it_in_page_cache() {
         let Some(file) = synced_file() else { return };
         assert!(!is_cold(&file));
         fadvise(&file, 0, None, Advice::DontNeed).unwrap();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn synced_bytes_match_the_device_and_missing_ones_do_not() {
+    fn comparing_page_cache_with_device_succeeds_for_synced_bytes_and_fails_past_eof() {
         let Some(file) = synced_file() else { return };
         assert!(matches_device(&file, 1001..LEN as u64).unwrap());
         assert!(matches_device(&file, 1001..LEN as u64 + 1).is_err());

@@ -52,8 +52,8 @@ impl ForkGuard {
     }
 }
 
-const FORKED_MESSAGE: &str = "this process was forked off the one that opened the broker, and has neither its threads nor its lock: fork \
- first, and open the broker in the process that uses it";
+const FORKED_MESSAGE: &str = "the broker cannot be used in a forked child process, which has neither the broker's threads nor its directory \
+ lock: fork first, and open the broker in the process that uses it";
 
 #[cfg(test)]
 mod tests {

@@ -397,7 +397,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserve_extends_the_file_with_zeros() {
+    fn preallocation_extends_the_file_with_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         assert!(!file.reserve(0).unwrap());

@@ -97,14 +97,20 @@ fn overlong_string_fails_to_encode_and_leaves_buffers_unchanged() {
     };
     let (mut key, mut value) = (vec![1], vec![2]);
     let error = record.encode(&mut key, &mut value).unwrap_err();
-    assert_eq!(error.to_string(), "an offsets record cannot hold a length of 40000 where 32767 is the limit");
+    assert_eq!(
+        error.to_string(),
+        "an offsets record cannot hold a value of length 40000, which exceeds the limit of 32767"
+    );
     assert_eq!((key, value), (vec![1], vec![2]));
 }
 
 #[test]
 fn decode_errors_name_the_part_and_the_numbers() {
     let error = decoded("00 02 00 03 67 31", EMPTY_GROUP_V3).unwrap_err();
-    assert_eq!(error.to_string(), "the key of an offsets record has 3 bytes needed where 2 are left");
+    assert_eq!(
+        error.to_string(),
+        "the key of an offsets record has a truncated field, which needs 3 bytes but has only 2"
+    );
     let error = decoded(COMMIT_KEY, "00 05").unwrap_err();
     assert_eq!(error.to_string(), "an offsets record of type 1 has a value of unknown version 5");
 }

@@ -1,4 +1,4 @@
-//! The offsets that a segment or a leftover file contains, according to its batches.
+//! The offsets that a segment, or a file left by an interrupted segment replacement, contains according to its batches.
 
 use std::io;
 use std::ops::Range;
@@ -69,7 +69,7 @@ pub(super) fn first_offset_in(
     }
 }
 
-/// Returns the parts of `range` that none of `held` covers.
+/// Returns the parts of `range` that no range in `held` covers.
 pub(super) fn uncovered(range: Range<Offset>, mut held: Vec<Range<Offset>>) -> Vec<Range<Offset>> {
     held.sort_unstable_by_key(|held| held.start);
     let (mut from, mut gaps) = (range.start, Vec::new());

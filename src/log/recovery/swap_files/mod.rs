@@ -46,13 +46,14 @@ const EXTENSIONS: [&str; 5] = ["log", "index", "timeindex", "txnindex", "snapsho
 /// The result of [`resolve_leftovers`].
 #[derive(Debug, Default)]
 pub(in crate::log) struct ResolvedLeftovers {
-    /// Number of leftover files that were renamed or deleted.
+    /// Number of files left by an interrupted segment replacement that were renamed or deleted.
     pub(in crate::log) count: usize,
     /// The files that were quarantined.
     pub(in crate::log) quarantined: Vec<DamagedFile>,
 }
 
-/// Completes committed replacements and deletes redundant leftovers. `names` lists the partition's directory.
+/// Completes the interrupted segment replacements that were committed, and deletes the redundant files that
+/// replacements left behind. `names` lists the partition's directory.
 pub(in crate::log) fn resolve_leftovers(
     context: &LogContext,
     names: &[String],
@@ -60,8 +61,8 @@ pub(in crate::log) fn resolve_leftovers(
     left_by: LastShutdown,
 ) -> Result<ResolvedLeftovers> {
     let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
-    // The search for superseded segments costs one read per compacted segment. A process kill cannot undo a deletion,
-    // so it needs none.
+    // Searching for old segments whose deletion was undone costs one read per compacted segment. Skip the search after
+    // a process kill, which cannot undo a deletion.
     let may_have_superseded = checkpoint.is_some_and(|checkpoint| match left_by {
         LastShutdown::Kill => false,
         LastShutdown::Crash => checkpoint.gaps_below > 0,
@@ -75,16 +76,17 @@ pub(in crate::log) fn resolve_leftovers(
     let entries = context.disk.list(&context.dir).map_err(|error| io_error("list the directory", error))?;
     let files: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
     let plan = LeftoverPlan::examine(&*context.disk, &context.dir, &files, checkpoint);
-    let plan = plan.map_err(|error| io_error("read the leftovers of a replacement in", error))?;
+    let plan = plan.map_err(|error| io_error("read the files left by an interrupted segment replacement in", error))?;
     if let Some((name, end, damage)) = &plan.corrupt {
         return Err(corruption_error(
             context,
             &context.dir.join(name),
             *end,
-            format!("a replacement of segments is damaged: {damage}"),
+            format!("the .swap file that should replace older segments is damaged: {damage}"),
         ));
     }
-    // A temporary copy replaces its segment in one rename, so recovery detects a missing segment without this check.
+    // Ignore temporary copies of segments here. Such a copy replaces its segment in a single rename, so recovery
+    // detects a missing segment without this check.
     let blocking = plan.only_copies.iter().find(|(name, _)| !SEGMENT_COPIES.contains(&name.as_str()));
     if let Some((name, offset)) = blocking
         && checkpoint.is_some()
@@ -102,12 +104,14 @@ pub(in crate::log) fn resolve_leftovers(
     run_steps(context, steps(&plan, &files)).map_err(|error| io_error("finish the replacement of segments in", error))
 }
 
-/// Returns whether the file name belongs to a leftover of a segment replacement.
+/// Returns whether `name` is that of a temporary or obsolete file that an interrupted segment replacement can leave
+/// behind.
 pub(in crate::log) fn is_leftover(name: &str) -> bool {
     [CLEANED, SWAP, DELETED].iter().any(|suffix| name.ends_with(suffix))
 }
 
-/// Returns the segment files in `names` whose base offset is in one of `ranges`, excluding snapshots and leftovers.
+/// Returns the segment files in `names` whose base offset is in one of `ranges`. Excludes producer snapshots, and
+/// temporary or obsolete files of a segment replacement.
 pub(in crate::log) fn covered_files<'a>(
     names: &'a [String],
     ranges: &[Range<Offset>],
@@ -119,7 +123,8 @@ pub(in crate::log) fn covered_files<'a>(
     })
 }
 
-/// Rolls back an unfinished replacement that no reader has seen. The first step revokes its commit.
+/// Rolls back an unfinished segment replacement that no reader has seen. The first step marks the replacement as
+/// uncommitted, so that recovery would discard it too.
 pub(in crate::log) fn roll_back_replacement(context: &LogContext) -> io::Result<()> {
     let (disk, dir) = (&*context.disk, &*context.dir);
     let names = disk.names(dir)?;
@@ -144,8 +149,8 @@ enum CleanupStep {
     Rename(String, String),
     /// Quarantines a file, and reports the given reason.
     Quarantine(String, String),
-    /// Makes the earlier steps durable before the later ones. Otherwise a power cut could leave a replaced file beside a
-    /// replacement that has already lost its suffix.
+    /// Makes the earlier steps durable before the later ones run. Otherwise a power cut could leave an old segment
+    /// beside its replacement after the replacement has already been renamed from `.log.swap` to `.log`.
     Sync,
 }
 
@@ -154,13 +159,19 @@ fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<CleanupStep> {
     for (name, offset) in &plan.only_copies {
         steps.push(CleanupStep::Quarantine(
             name.clone(),
-            format!("no segment holds its records from offset {offset} on"),
+            format!(
+                "the file was left by an interrupted segment replacement, and no segment holds its records from \
+             offset {offset} on"
+            ),
         ));
     }
     for name in files {
         match base_of(name).filter(|base| plan.superseded.contains(base) && !name.ends_with(".snapshot")) {
             Some(_) if SegmentFile::Log.base_of(name).is_some() => {
-                steps.push(CleanupStep::Quarantine(name.clone(), "an earlier segment has replaced it".to_owned()));
+                steps.push(CleanupStep::Quarantine(
+                    name.clone(),
+                    "this segment is obsolete, because compaction merged it into an earlier segment".to_owned(),
+                ));
             }
             Some(_) => steps.push(CleanupStep::Remove(name.clone())),
             None => {}
@@ -169,7 +180,8 @@ fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<CleanupStep> {
     let redundant = || files.iter().filter(|name| plan.only_copies.iter().all(|(kept, _)| kept != *name));
     let ending_in = |suffix| redundant().filter_map(move |name| Some((base_of(name.strip_suffix(suffix)?)?, name)));
     let remove = |(_, name): (Offset, &String)| CleanupStep::Remove(name.clone());
-    // An index follows its `.log.swap`. One without it belongs to a segment that has its final name already.
+    // An index file with the `.swap` suffix is installed or deleted together with its `.log.swap`. If there is no
+    // `.log.swap`, the index belongs to a segment that has already been renamed to `.log`.
     let is_installed = |(base, _): &(Offset, &String)| {
         let has_log = files.contains(&format!("{base:020}.log{SWAP}"));
         if has_log { plan.installs(*base) } else { *base < plan.uncommitted_from }
@@ -178,7 +190,8 @@ fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<CleanupStep> {
     rejected.sort_by_key(|(_, name)| name.ends_with(".log.swap")); // so that no index is left without its `.log.swap`
     steps.extend(rejected.into_iter().map(remove));
     steps.push(CleanupStep::Sync);
-    // Delete in descending order, because the smallest `.cleaned` marks which files are uncommitted.
+    // Delete the `.cleaned` files in descending order, because the one with the smallest base offset marks the later
+    // `.swap` files as uncommitted.
     steps.extend(ending_in(CLEANED).rev().map(remove));
     // Delete the old file before its `.swap` is renamed over it, as Kafka does.
     let is_replaced = |(base, name): &(Offset, &String)| {

@@ -1,4 +1,5 @@
-//! The decision about each leftover file. Planning modifies nothing, so recovery and read-only brokers share it.
+//! The decision what to do with each file that an interrupted segment replacement left behind. Planning modifies
+//! nothing, so recovery and read-only brokers share it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +14,7 @@ use crate::segment::{CLEANED, Damage, SWAP, SegmentEnd, SegmentFile, end_offset,
 use crate::sys::{Disk, OpenMode};
 use crate::types::Offset;
 
-/// The classification of the leftovers in a partition's directory.
+/// The plan for the files that an interrupted segment replacement left in a partition's directory.
 #[derive(Debug, Default)]
 pub(crate) struct LeftoverPlan {
     /// The offset range of each `.log.swap` that replaces the segments starting in that range.
@@ -22,14 +23,17 @@ pub(crate) struct LeftoverPlan {
     pub(crate) corrupt: Option<(String, SegmentEnd, Damage)>,
     /// Base offsets of the segments that an earlier segment has replaced.
     pub(crate) superseded: Vec<Offset>,
-    /// The leftovers that contain an offset which no segment has, each with the first such offset.
+    /// The files of an interrupted replacement that hold the only copy of some record, each with the first offset that
+    /// no segment contains.
     pub(crate) only_copies: Vec<(String, Offset)>,
-    /// A `.swap` with this base offset or a higher one has a `.cleaned` before it.
+    /// The `.swap` files with this base offset or a higher one are uncommitted, because a `.cleaned` file precedes
+    /// them.
     pub(super) uncommitted_from: Offset,
 }
 
 impl LeftoverPlan {
-    /// Examines the files `names` in `dir`. Reads the leftovers and the segments that they overlap.
+    /// Builds the plan for the files `names` in `dir`. Reads the files that an interrupted replacement left behind, and
+    /// the segments whose offsets overlap theirs.
     pub(crate) fn examine(
         disk: &dyn Disk,
         dir: &Path,
@@ -82,7 +86,8 @@ impl LeftoverPlanner<'_> {
 
     fn choose_replacements(&mut self, names: &[String]) -> io::Result<()> {
         let swaps = names.iter().filter_map(|name| Some((SegmentFile::Log.base_of(name.strip_suffix(SWAP)?)?, name)));
-        // Adjacent outputs are installed or rejected together if an old segment spans the boundary between them.
+        // Group adjacent `.swap` files if an old segment spans the boundary between them. Each group is installed or
+        // rejected as a whole.
         let mut groups: Vec<Vec<FileContent>> = Vec::new();
         for (base, name) in swaps.collect::<BTreeMap<_, _>>() {
             let swap = FileContent::read(self.disk, &self.dir.join(name), base, self.log_start())?;
@@ -112,7 +117,8 @@ impl LeftoverPlanner<'_> {
     fn should_install(&mut self, group: &[FileContent]) -> io::Result<bool> {
         let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(false) };
         let range = first.base..last.end.offset;
-        // A segment that reaches beyond the group is newer than it. Only Kafka's cleaner drops the end of a later segment.
+        // If an existing segment extends beyond this group of `.swap` files, that segment is newer than the group. The
+        // exception is Kafka's cleaner, which can drop the last records of a later segment.
         if self.segment_across(range.start)?.is_some() {
             return Ok(false);
         }
@@ -125,7 +131,8 @@ impl LeftoverPlanner<'_> {
         if !uncovered(live.clone(), old.iter().map(FileContent::range).collect()).is_empty() {
             return Ok(true); // old segments are deleted only after the commit, so it was committed
         }
-        // Compaction adds no record, so an output with more records than the segments is older than they are.
+        // Compaction never adds records. So if the `.swap` files have more records than the segments that they would
+        // replace, they are older than those segments.
         let records = |files: &[FileContent]| files.iter().map(|file| file.records).sum::<u64>();
         Ok(!live.is_empty() && range.start < self.plan.uncommitted_from && records(group) <= records(&old))
     }
@@ -140,7 +147,8 @@ impl LeftoverPlanner<'_> {
             } else if let Some(base) = log_base(SWAP).filter(|base| !self.plan.installs(*base)) {
                 (base, self.log_start()..Offset::MAX)
             } else if let Some(base) = log_base(DELETED) {
-                // Kafka's retention renames segments before it records the new log start.
+                // Kafka's retention renames segments to `.deleted` before it records the new log start offset, so the
+                // recorded offset may be too low.
                 let bases = self.bases.iter().copied().chain(self.plan.replacements.iter().map(|range| range.start));
                 (base, self.checkpoint.map_or(bases.min().unwrap_or(0), |checkpoint| checkpoint.log_start)..Offset::MAX)
             } else if SEGMENT_COPIES.contains(&name.as_str()) {
@@ -162,14 +170,16 @@ impl LeftoverPlanner<'_> {
         Ok(())
     }
 
-    /// Returns the first offset in `range` that the leftover at `path` contains and the recovered log would lack.
+    /// Returns the first offset in `range` that the file at `path`, left by an interrupted replacement, contains and
+    /// that the recovered log would lack.
     fn first_uncovered_offset(
         &mut self,
         path: &Path,
         leftover: &FileContent,
         range: Range<Offset>,
     ) -> io::Result<Option<Offset>> {
-        // A torn file may have batches anywhere up to the end of the range. Further segments are read only if it does.
+        // A torn file may have valid batches anywhere up to the end of the range. Start with the offsets of its valid
+        // prefix, and read further segments only if it has later batches.
         let mut read_range = range.start..range.end.min(leftover.end.offset);
         let mut held = self.plan.replacements.clone();
         loop {
@@ -180,7 +190,7 @@ impl LeftoverPlanner<'_> {
                 return Ok(None);
             }
             match first_offset_in(self.disk, path, leftover.base, &gaps, self.durable_end())? {
-                // Doubling bounds the number of passes over the leftover.
+                // Double the examined offset range each time, which bounds the number of passes over the file.
                 Some(offset) if read_range.end <= offset => {
                     read_range = offset..offset.saturating_add(offset - leftover.base + 1).min(range.end);
                 }

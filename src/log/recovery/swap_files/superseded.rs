@@ -33,12 +33,13 @@ pub(super) fn superseded(disk: &dyn Disk, dir: &Path, bases: &[Offset], gaps_bel
 
 /// Counts the segments at the start of `later` that the segment at `base` has replaced.
 fn count_inside(disk: &dyn Disk, dir: &Path, base: Offset, later: &[Offset]) -> io::Result<usize> {
-    // Compaction keeps the last batch of a group, so a merged segment ends exactly where another one begins.
+    // Compaction keeps the last batch of the segments that it merges, so a merged segment ends exactly where another
+    // segment begins.
     let Some(end) = end_offset(disk, dir, base)? else { return Ok(0) };
     let Ok(count) = later.binary_search(&end) else { return Ok(0) };
     let Some(last_inside) = count.checked_sub(1).and_then(|at| later.get(at)) else { return Ok(0) };
-    // No checksum covers a base offset. If a corrupt one only makes the segment look longer, its last batch collides with an
-    // unrelated batch.
+    // No checksum covers a base offset, so a corrupt one can make the segment merely look as if it covered later
+    // segments. Detect that by comparing its last batch with the later segment's batch at the same offset.
     let Some(merged) = batch_ending_at(disk, dir, base, end)? else { return Ok(0) };
     let is_merged = match batch_ending_at(disk, dir, *last_inside, end)? {
         Some(old) => {
