@@ -26,7 +26,8 @@ impl OwnershipClaims {
         OwnershipClaims { latest: vec![None; pool.partition_count()] }
     }
 
-    /// Records that `member` owned `partitions` in `generation`. Partitions that are not in the pool are skipped.
+    /// Records that `member` owned `partitions` in `generation`. Partitions that do not exist or have no subscriber are
+    /// skipped.
     pub(super) fn add(
         &mut self,
         pool: &PartitionPool<'_>,

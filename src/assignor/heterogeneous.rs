@@ -36,8 +36,8 @@ struct TopicQuotas<'p> {
 }
 
 impl<'p> TopicQuotas<'p> {
-    /// Starts from the subscribers' previous partitions, and adds them to `loads`, the partition count of each member
-    /// over all topics.
+    /// Sets each subscriber's quota to the number of the topic's partitions that it owned before. Adds these numbers to
+    /// `loads`, which holds each member's partition count over all topics.
     fn new(topic: &'p SubscribedTopic<'p>, claims: &OwnershipClaims, loads: &mut [usize]) -> Self {
         let mut counts = vec![0; topic.subscribers.len()];
         for partition in topic.partitions() {

@@ -26,7 +26,8 @@ pub(super) struct PartitionPool<'p> {
 #[derive(Debug)]
 pub(super) struct SubscribedTopic<'p> {
     name: &'p Arc<str>,
-    /// The pool index of the topic's partition 0. Its other partitions have the following indexes.
+    /// The index of the topic's partition 0 in the list of all subscribed partitions. The topic's other partitions
+    /// follow it consecutively.
     first: usize,
     /// The number of partitions, at least 1.
     pub(super) count: usize,
@@ -35,7 +36,7 @@ pub(super) struct SubscribedTopic<'p> {
 }
 
 impl SubscribedTopic<'_> {
-    /// Returns the pool indexes of the topic's partitions.
+    /// Returns the indexes of the topic's partitions in the list of all subscribed partitions.
     pub(super) fn partitions(&self) -> Range<usize> {
         self.first..self.first + self.count
     }
@@ -97,7 +98,7 @@ impl<'p> PartitionPool<'p> {
         (number < topic.count).then_some(topic.first + number)
     }
 
-    /// Converts a pool index to the partition number within its topic.
+    /// Converts an index in the list of all subscribed partitions to the partition number within its topic.
     pub(super) fn number_in_topic(&self, partition: usize) -> usize {
         let next_topic = self.topics.partition_point(|topic| topic.first <= partition);
         partition - self.topics[next_topic - 1].first

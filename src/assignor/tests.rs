@@ -172,7 +172,7 @@ fn assignments_match_worked_examples() {
 }
 
 #[test]
-fn highest_generation_wins_conflicting_claims() {
+fn member_with_highest_generation_keeps_partition_claimed_by_two_members() {
     type Claim = (std::ops::Range<i32>, i32);
     let after = |assignor, a: Claim, b: Claim| {
         let mut group = SimulatedGroup::new(assignor, "t:6");

@@ -60,7 +60,8 @@ fn assign_homogeneous(pool: &PartitionPool<'_>, claims: &OwnershipClaims) -> Vec
         let (kept, released) = owned.split_at(owned.len().min(quota + usize::from(0 < extra_partitions)));
         kept.iter().for_each(|partition| owners[*partition] = Some(member));
         free.extend_from_slice(released);
-        // An extra partition goes to a member that already has one, or else to the last members.
+        // If the partitions do not divide evenly, a member gets one more than the quota if it already owns more, or if
+        // it is among the last members and the remainder must still be assigned.
         let gets_extra = 0 < extra_partitions && (quota < kept.len() || member_count - member <= extra_partitions);
         extra_partitions -= usize::from(gets_extra);
         deficits.push(quota + usize::from(gets_extra) - kept.len());

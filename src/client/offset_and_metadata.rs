@@ -51,8 +51,8 @@ impl OffsetAndMetadata {
         self
     }
 
-    /// Drops the topic id. Used when a group's offsets are set by an administrator, who may take them from another data
-    /// directory.
+    /// Removes the id of the topic that the offset was read from. Used when an administrator sets a group's offsets,
+    /// because those may come from another data directory, where topic ids differ.
     pub(crate) fn without_origin(self) -> Self {
         OffsetAndMetadata { origin: None, ..self }
     }
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn origin_topic_id_is_checked_but_not_compared() {
+    fn source_topic_id_detects_recreated_topic_but_is_ignored_by_equality() {
         let (old, new) = (Uuid::from_u128(1), Uuid::from_u128(2));
         let partition = TopicPartition::new("t", 0);
         let found = OffsetAndMetadata::new(7).with_origin(&partition, old);

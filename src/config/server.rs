@@ -279,18 +279,21 @@ impl ServerConfig {
             (Some(_), None, ..) => Err(invalid(
                 "ssl.key.location",
                 "unset",
-                "the private key file, because ssl.certificate.location is set",
+                "ssl.key.location to name the private key file, because ssl.certificate.location is set",
             )),
             (None, Some(_), ..) | (None, _, Some(_), _) => {
                 Err(invalid("ssl.certificate.location", "unset", "the server's certificate, which TLS needs"))
             }
-            (.., Some(_), ClientAuth::None) => {
-                Err(invalid("ssl.client.auth", "none", "required or requested, because ssl.ca.location is set"))
-            }
+            (.., Some(_), ClientAuth::None) => Err(invalid(
+                "ssl.client.auth",
+                "none",
+                "ssl.client.auth to be required or requested, because ssl.ca.location is set",
+            )),
             (.., None, ClientAuth::Requested | ClientAuth::Required) => Err(invalid(
                 "ssl.ca.location",
                 "unset",
-                "the certificate authorities that sign client certificates, because ssl.client.auth is set",
+                "ssl.ca.location to name the file of CAs that sign client certificates, because ssl.client.auth \
+                 is set",
             )),
             _ => Ok(()),
         }

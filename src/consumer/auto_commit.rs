@@ -51,8 +51,8 @@ impl AutoCommit {
         self.due = due;
     }
 
-    /// Returns when the next commit is due. Unchanged positions are due too, eventually, because a consumer with
-    /// manually assigned partitions may be idle for longer than the offset retention time.
+    /// Returns when the next automatic commit is due. Even unchanged positions are eventually committed again, because
+    /// the offsets of an idle consumer with manually assigned partitions would otherwise expire.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.interval?;
         self.due.checked_add(if self.has_moved { Duration::ZERO } else { self.repeat_after })

@@ -73,8 +73,8 @@ pub(super) struct ClusterConsumer {
     partitions: BTreeMap<TopicPartition, AssignedPartition>,
     /// An event that has not been handled yet, because it arrived after records or must wait for in-flight commits.
     pending_event: Option<ClientEvent>,
-    /// Whether the assignment must be passed to the client library even if no position is new. The group waits for that
-    /// after assigning partitions.
+    /// Whether the assignment must be passed to the Kafka client library even if no fetch position has changed. After a
+    /// rebalance, the group waits for that call as its acknowledgement.
     must_send_assignment: bool,
     /// Partitions that were paused when they were revoked. They stay paused if the same rebalance assigns them again.
     paused: BTreeSet<TopicPartition>,
@@ -653,7 +653,8 @@ impl Drop for ClusterConsumer {
 struct PollCollector<'a> {
     partitions: &'a mut BTreeMap<TopicPartition, AssignedPartition>,
     parts: Vec<ReceivedRecords>,
-    /// The error of a record that cannot be returned. It repeats until the application seeks past the record.
+    /// The error for a record that cannot be decoded. Every poll returns this error until the application seeks past
+    /// the record.
     unreadable: Option<Error>,
 }
 

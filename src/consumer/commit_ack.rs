@@ -31,21 +31,22 @@ pub struct CommitAck {
 pub(super) struct AsyncCommit {
     offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
     sent: Result<InFlightCommit>,
-    /// The error for offsets of deleted topics, which are not in `offsets`. It is reported once the others are durable.
+    /// The error for offsets that were omitted from the commit because their topic was deleted. It is reported once the
+    /// remaining offsets are durable.
     left_out: Option<Error>,
     report_state: Mutex<ReportState>,
     /// Whether the consumer that sent the commit is closing or closed.
     is_closing: Arc<AtomicBool>,
 }
 
-/// The operation that completes a commit after it was sent.
+/// What a sent offset commit is waiting for before it completes.
 #[derive(Debug)]
 pub(super) enum InFlightCommit {
     /// There was nothing to commit.
     Nothing,
-    /// The write to the offsets topic becoming durable.
+    /// The commit waits for its write to the offsets topic to become durable.
     Local(PendingWrite),
-    /// The cluster's response.
+    /// The commit waits for the Kafka cluster's response.
     #[cfg(feature = "kafka")]
     Cluster(Arc<OneShot<Result<()>>>),
 }
@@ -116,7 +117,8 @@ impl AsyncCommit {
         AsyncCommit::partial(offsets, sent, None, is_closing)
     }
 
-    /// Creates a commit that fails with `left_out`, if there is such an error, after `offsets` are committed.
+    /// Creates a commit of `offsets`. If other offsets were omitted because their topic was deleted, `left_out` is the
+    /// error that the commit reports after `offsets` are committed.
     pub(super) fn partial(
         offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
         sent: Result<InFlightCommit>,
@@ -136,7 +138,8 @@ impl AsyncCommit {
         &self.offsets
     }
 
-    /// Returns `error` as the application should see it now. It becomes permanent once the consumer is closing.
+    /// Returns `error` in the form to report to the application. Once the consumer is closing, an error that asks for
+    /// another poll is converted to a permanent commit failure.
     fn current_error(&self, error: &Error) -> Error {
         if self.is_closing.load(Ordering::Acquire) { make_permanent(error) } else { error.clone() }
     }
@@ -151,7 +154,8 @@ impl AsyncCommit {
         self.left_out.as_ref().map_or(Ok(()), |error| Err(self.current_error(error)))
     }
 
-    /// Returns whether some [offsets](AsyncCommit::offsets) are durable although others were left out.
+    /// Returns whether the commit's [offsets](AsyncCommit::offsets) are durable, but others were omitted because their
+    /// topic was deleted.
     pub(super) fn is_partly_committed(&self) -> bool {
         let is_durable = || self.sent.as_ref().is_ok_and(|in_flight| matches!(in_flight.try_get(), Some(Ok(()))));
         self.left_out.is_some() && !self.offsets.is_empty() && is_durable()
@@ -310,7 +314,7 @@ mod tests {
 
     /// This matters because an unreported failure is logged.
     #[test]
-    fn awaiting_ack_marks_result_as_reported() {
+    fn awaiting_commit_ack_marks_its_error_as_reported_to_the_application() {
         let commit = AsyncCommit::new(Vec::new(), Err(Error::new(ErrorKind::Closed)), &Arc::default());
         let is_reported = |commit: &AsyncCommit| matches!(*commit.report_state.lock(), ReportState::Reported);
         let ack = CommitAck::new(Arc::clone(&commit));

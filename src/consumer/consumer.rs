@@ -38,7 +38,7 @@ pub struct Consumer {
     pub(super) backend: ConsumerBackend,
 }
 
-/// The implementation behind a [`Consumer`].
+/// The implementation behind a [`Consumer`]: a client of an in-process broker or of a Kafka cluster.
 #[cfg_attr(
     feature = "kafka",
     expect(clippy::large_enum_variant, reason = "boxing the common, local variant would add an indirection")
@@ -444,7 +444,9 @@ impl Consumer {
         match &self.backend {
             ConsumerBackend::Local(consumer) => consumer,
             #[cfg(feature = "kafka")]
-            ConsumerBackend::Cluster(_) => unreachable!("the test created a local consumer"),
+            ConsumerBackend::Cluster(_) => {
+                unreachable!("this test helper requires a consumer of a local broker, not of a Kafka cluster")
+            }
         }
     }
 

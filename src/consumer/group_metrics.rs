@@ -104,8 +104,8 @@ impl GroupCounters {
         self.metrics.failed_rebalance_total += u64::from(self.rebalance_started.take().is_some());
     }
 
-    /// Adds the heartbeats of a membership that is ending. A rebalance in progress is discarded, so that it does not
-    /// count toward the next membership.
+    /// Updates the metrics when the consumer leaves its group: adds `heartbeats` to the total, and stops timing any
+    /// rebalance in progress, so that its time is not counted after the consumer joins again.
     pub(super) fn leave(&mut self, heartbeats: u64) {
         self.metrics.heartbeat_total += heartbeats;
         self.rebalance_started = None;

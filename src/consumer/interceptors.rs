@@ -23,8 +23,8 @@ impl Interceptors {
         Interceptors(config.get_interceptors().to_vec())
     }
 
-    /// Passes a poll's records through every interceptor and returns the result. If one panics, the next receives its
-    /// input unchanged.
+    /// Passes a poll's records through every interceptor and returns the result. If an interceptor panics, its changes
+    /// are discarded and the chain continues.
     pub(super) fn on_consume(&self, polled: ConsumerRecords) -> ConsumerRecords {
         if self.0.is_empty() || polled.is_empty() {
             return polled;

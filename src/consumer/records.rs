@@ -33,7 +33,8 @@ impl ConsumerRecords {
         self.by_partition.push((records, origin));
     }
 
-    /// Creates a poll result from records that a share group delivered, each run with its delivery count.
+    /// Creates a poll result from records that a share group delivered. Each item is a set of records with their common
+    /// delivery count.
     pub(crate) fn delivered(parts: impl IntoIterator<Item = (Records, i16)>) -> Self {
         let origin = |count| RecordsOrigin { delivery_count: Some(count), ..RecordsOrigin::default() };
         ConsumerRecords { by_partition: parts.into_iter().map(|(records, count)| (records, origin(count))).collect() }

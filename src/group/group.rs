@@ -22,8 +22,8 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 pub(super) struct Group {
     pub(super) kind: GroupKind,
     pub(super) offsets: HashMap<TopicPartition, CommittedOffset>,
-    /// For each subscribed topic name or pattern, the topics version since which the group has subscribed to it. Held
-    /// in memory only.
+    /// For each subscribed topic name or pattern, when the group first subscribed to it, measured by the change counter
+    /// of the broker's topic list. Not persisted.
     pub(super) subscribed: HashMap<Arc<str>, u64>,
     /// For each partition, the number of offsets that were deleted before the group read them, since the broker was
     /// opened. Has no zero entries.
@@ -123,8 +123,9 @@ impl Group {
         .is_some()
     }
 
-    /// Counts deleted offsets that the group's consumers are not known to have read. Returns the number of them that
-    /// are also not committed, and adds it to `deleted_unread`.
+    /// Counts the offsets in the `deleted` ranges that the group has not committed, and adds the count to
+    /// `deleted_unread`. The ranges are deleted records that the group's consumers are not known to have read. Returns
+    /// the count.
     pub(super) fn count_unread_deletions(&mut self, partition: &TopicPartition, deleted: &[Range<Offset>]) -> u64 {
         let committed = self.offsets.get(partition).map_or(0, |committed| committed.offset);
         let unread = deleted.iter().map(|deleted| count_offsets_from(deleted, committed)).sum();

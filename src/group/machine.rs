@@ -231,8 +231,9 @@ impl GroupStateMachine {
         groups.flat_map(|group| group.close().responses).collect()
     }
 
-    /// Returns the membership tombstones of `group` if it is empty and has the other protocol than a joining member.
-    /// `is_modern` is whether that member uses the consumer protocol.
+    /// Returns the tombstones that clear the membership records of `group` so that it can switch protocols. The list is
+    /// empty unless the group has no members and its protocol differs from the joining member's. `is_modern` is whether
+    /// that member uses the KIP-848 protocol.
     pub(super) fn other_protocol_tombstones(&self, group: &str, is_modern: bool) -> Vec<CoordinatorRecord> {
         let is_other = |group: &&Group| match group.kind {
             GroupKind::Simple | GroupKind::Share(_) => false,
@@ -298,7 +299,7 @@ impl GroupStateMachine {
         if !self.groups.contains_key(name) {
             self.groups.insert(name.to_owned(), Group::default());
         }
-        let group = self.groups.get_mut(name).expect("the group was inserted above");
+        let group = self.groups.get_mut(name).expect("the group must be in the map, because it was just inserted");
         let outcome = change(group);
         if matches!(&group.kind, GroupKind::Modern(group) if group.has_no_records()) {
             group.kind = GroupKind::Simple;
@@ -345,8 +346,9 @@ impl GroupStateMachine {
         records.collect::<Result<_, _>>().map_err(GroupError::Unwritten)
     }
 
-    /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern with a topics
-    /// version. Both the group and the entry end up with the earlier version.
+    /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern, paired with the
+    /// time of subscribing, measured by the change counter of the broker's topic list. Both the group and the entry end
+    /// up with the earlier time.
     pub(super) fn merge_subscriptions(&mut self, name: &str, subscriptions: &mut [(Arc<str>, u64)]) {
         let Some(group) = self.groups.get_mut(name) else { return };
         for (subscription, since) in subscriptions.iter_mut() {
@@ -360,7 +362,8 @@ impl GroupStateMachine {
         if group.subscribed.len() <= subscriptions.len() {
             return;
         }
-        // The group has further entries. They belong to other members, or are stale and can be dropped.
+        // The group has subscriptions that this member does not have. Keep those that other members use, and drop the
+        // stale ones.
         let Some(in_use) = group.topics_in_use() else { return };
         let current: HashSet<_> = subscriptions.iter().map(|(subscription, _)| &**subscription).collect();
         group.subscribed.retain(|subscription, _| {
@@ -386,7 +389,8 @@ impl GroupStateMachine {
         groups.into_iter().map(str::to_owned).collect()
     }
 
-    /// Returns the earliest topics version since which `group` has had any of these subscription entries.
+    /// Returns when `group` first subscribed to any of these topic names or patterns, measured by the change counter of
+    /// the broker's topic list.
     pub(super) fn subscribed_since(&self, group: &str, subscriptions: &[String]) -> Option<u64> {
         let subscribed = &self.groups.get(group)?.subscribed;
         subscriptions.iter().filter_map(|subscription| subscribed.get(subscription.as_str())).min().copied()

@@ -131,7 +131,7 @@ fn partition(number: i32) -> TopicPartition {
 }
 
 #[test]
-fn offset_of_simple_group_expires_after_retention_from_its_commit() {
+fn offset_of_group_without_members_expires_one_retention_period_after_its_commit() {
     let mut harness = TestMachine::new();
     for (number, time) in [(2, 1000), (0, 1000), (1, 1001)] {
         harness.commit(None, number, time).unwrap();
@@ -312,7 +312,7 @@ fn consumer_protocol_offsets_age_from_when_the_last_member_left() {
 }
 
 #[test]
-fn group_changes_protocol_only_when_empty_and_after_tombstones() {
+fn only_an_empty_group_switches_protocol_and_old_records_are_tombstoned_first() {
     let mut harness = TestMachine::new();
     let member = harness.join_and_sync("a", "t", 0);
     assert!(matches!(harness.consumer_heartbeat("b", 0, "", 1), Err(GroupError::GroupIdNotFound)));

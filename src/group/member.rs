@@ -56,7 +56,8 @@ pub(super) struct MemberLink {
     /// Whether the member must check its group's state. The coordinator sets it and the member clears it. Reading a
     /// stale `false` is harmless, because a wake-up follows each store.
     is_notified: AtomicBool,
-    /// The time of the member's entry in the coordinator's schedule of checks. Changed only under that schedule's lock.
+    /// The time of the member's next heartbeat or poll timeout check, as entered in the coordinator's schedule. Changed
+    /// only under that schedule's lock.
     pub(super) next_check: Mutex<Option<Instant>>,
     state: Mutex<MemberLinkState>,
 }
@@ -412,8 +413,8 @@ impl Drop for LocalMember {
     }
 }
 
-/// The client host of in-process members. They die with the process, so the next open removes them without waiting for
-/// their sessions.
+/// The client host name that is recorded for in-process members. Such members die with the process, so the next broker
+/// start removes them without waiting for their sessions to expire.
 pub(super) const LOCAL_HOST: &str = "embedded";
 
 /// Kafka's protocol type for consumer groups.

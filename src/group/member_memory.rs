@@ -40,8 +40,8 @@ impl MemberMemory {
             (*used, *counted_at) = (count_member_bytes(coordinator), Some(now));
             if limit < *used {
                 tracing::warn!(
-                    "group members use {used} bytes, which exceeds their budget; new members must wait until \
-                     sessions expire, or raise queued.max.request.bytes"
+                    "the metadata of group members takes {used} bytes, which exceeds its memory budget; new \
+                     members are rejected until sessions expire; raise queued.max.request.bytes to admit more"
                 );
             }
         }

@@ -13,8 +13,8 @@ use crate::sync::Arc;
 use crate::topic::{self, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topic, Topics, partition_for_group};
 use crate::types::{Durability, Offset, Timestamp};
 
-/// The segment size of the topic. It is the minimum (Kafka uses 100 MiB), because the active segment is never compacted
-/// and every open reads it.
+/// The segment size of `__consumer_offsets`. It is the smallest allowed size (Kafka uses 100 MiB), because the active
+/// segment is never compacted and is read in full at every broker start.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// The maximum size of one record, in bytes. The record of a classic group holds all members with all their
@@ -89,8 +89,8 @@ impl OffsetsLog {
         self.failed.is_empty() && self.topic.existing().is_ok()
     }
 
-    /// Resets the topic's configuration to the one that this version would create it with. The topic may come from
-    /// another version or from Kafka.
+    /// Resets the configuration of `__consumer_offsets` to the one that this release uses for a new topic, because
+    /// another release or Kafka may have created the topic.
     pub(super) fn reset_topic_config(&self) {
         let Ok(Some(topic)) = self.topic.existing() else { return };
         let segment_bytes = topic.config().get_segment_bytes();
@@ -251,7 +251,8 @@ pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRe
     }
 }
 
-/// Adds the offsets in the open transactions of the `resumed` producers to `pending`, unless a later commit has replaced them.
+/// Adds to `pending` the offsets that the `resumed` producers committed in transactions that are still open. Offsets
+/// that a later commit has replaced are skipped.
 fn replay_pending(partition: &Partition, resumed: &HashSet<i64>, pending: &mut PendingTxnOffsets) -> Result<()> {
     let (log, unstable) = (partition.log()?, partition.last_stable_offset()?..partition.high_watermark()?);
     let mut open = Vec::new();

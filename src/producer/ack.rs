@@ -32,7 +32,7 @@ use crate::wait::{Completion, Waiter};
 /// - [`acks=1`](crate::Acks::Leader): when the record is in the log.
 /// - [`acks=0`](crate::Acks::None): immediately.
 #[derive(Debug)]
-#[must_use = "write errors go unnoticed unless you wait, await or detach"]
+#[must_use = "write errors go unnoticed unless you call `wait` or `detach` on this acknowledgement, or await it"]
 pub struct Ack {
     state: AckState,
     /// Allocated when a task first has to wait.
@@ -93,8 +93,8 @@ impl RecordSizes {
         usize::try_from(self.value).ok()
     }
 
-    /// Derives the result of a record with these sizes from that of the record `before` it. Both must have the same
-    /// timestamp and be in the same unsplit batch.
+    /// Computes the metadata of a record with these key and value sizes from `before`, the result of the preceding
+    /// record. Both records must have the same timestamp and be in the same batch, which must not have been split.
     pub(super) fn result_after(self, before: &Result<RecordMetadata>) -> Result<RecordMetadata> {
         let before = before.as_ref().map_err(Error::clone)?;
         Ok(RecordMetadata {

@@ -72,8 +72,8 @@ pub(super) struct ClusterProducer {
     interceptors: Interceptors,
     topics: Arc<MetadataCache>,
     closed: AtomicBool,
-    /// The error of the transaction's first record that was rejected before it reached the client library. The library
-    /// does not know of it, so the commit must be failed here.
+    /// The error of the first record in the current transaction that was rejected before it reached the Kafka client
+    /// library. The library never saw that record, so this producer must fail the commit itself.
     first_rejection: Mutex<Option<Error>>,
     created_at: Instant,
     /// Only the transaction timings are recorded in these counters.
@@ -313,7 +313,8 @@ impl ClusterProducer {
             if !may_wait || limit < size || is_in_callback() || deadline.is_some_and(|deadline| deadline <= now) {
                 return Err(Error::new(ErrorKind::BufferExhausted { requested: size, limit }));
             }
-            // The signal comes just before the space is actually freed, so also retry on a timer.
+            // The client library signals free buffer space just before it actually frees the space, so also retry on a
+            // timer.
             let retry_at = Some(now + RETRY_INTERVAL);
             let _ = self.writer.buffer_space_signal().wait_async(self.writer.deadlines(), retry_at).await;
             self.check_open()?;

@@ -22,8 +22,8 @@ impl Interceptors {
         self.0.is_empty()
     }
 
-    /// Passes `record` through every interceptor and returns the result. If one panics, the next receives its input
-    /// unchanged.
+    /// Passes `record` through every interceptor and returns the result. If an interceptor panics, its changes are
+    /// discarded and the chain continues.
     pub(crate) fn on_send(&self, record: &ProducerRecord<'_>) -> OwnedRecord {
         let first = OwnedRecord::from(record);
         self.0.iter().enumerate().fold(first, |record, (number, interceptor)| {

@@ -44,7 +44,7 @@ pub struct PartitionWriter {
     builder: BatchBuilder,
 }
 
-/// The partition that the fast path appends to. It is valid for one version of the topic list.
+/// The partition that the fast path appends to. It must be looked up again whenever the broker's topic list changes.
 #[derive(Debug)]
 struct FastPathTarget {
     version: u64,

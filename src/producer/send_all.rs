@@ -17,12 +17,12 @@ use crate::wait::Completion;
 ///
 /// As a future, it is ready when every record has succeeded or failed.
 #[derive(Debug)]
-#[must_use = "write errors go unnoticed unless you wait, await or detach"]
+#[must_use = "write errors go unnoticed unless you call `wait` or `detach` on this acknowledgement, or await it"]
 pub struct SentAll {
     len: usize,
-    /// The runs whose results are not known yet.
+    /// The groups of records whose results are not known yet. Each group is consecutive records in one batch.
     runs: VecDeque<RecordRun>,
-    /// The results collected so far, for the records before the first pending run.
+    /// The results collected so far, in send order. They cover the records before the first entry of `runs`.
     results: Vec<Result<RecordMetadata>>,
 }
 
@@ -99,7 +99,8 @@ impl SentAll {
     /// Returns the result of [`wait`](SentAll::wait), or `None` if the result of a record is not known yet. The call does not
     /// block, and does not trigger a write.
     pub fn try_wait(&self) -> Option<Result<Vec<RecordMetadata>>> {
-        // The last run usually completes last, so checking it first avoids copying in a polling loop.
+        // The last batch usually completes last. Checking it first avoids collecting all results on every call of a
+        // polling loop.
         if self.runs.back().is_some_and(|run| run.ack.try_wait().is_none()) {
             return None;
         }
@@ -127,8 +128,9 @@ impl SentAll {
     /// Discards the acknowledgement. The records are still written, but you do not receive their errors.
     pub fn detach(self) {}
 
-    /// Records the result of a run's first record, and derives the results of the others. If the batch was split, the
-    /// others are queued again as separate runs.
+    /// Stores `first`, the result of the first of several consecutive records in one batch, and derives the results of
+    /// the other records from it. If the batch was split, the other records are queued to be awaited individually
+    /// instead.
     fn complete_run(&mut self, RecordRun { ack, following }: RecordRun, first: Result<RecordMetadata>) {
         if !following.is_empty() && ack.is_split() {
             self.results.push(first);

@@ -103,7 +103,8 @@ struct ResourceWait<'a> {
 #[derive(Debug)]
 enum AwaitedResource<'a> {
     Memory(MemoryWait<'a>, usize),
-    /// A change of the topic list from this version, because the topic or partition named in the error is missing.
+    /// The send waits for the topic or partition that the error names as missing. The number is the change counter of
+    /// the broker's topic list at the time of the lookup.
     Topics(u64, Error),
 }
 

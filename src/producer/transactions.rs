@@ -109,6 +109,6 @@ pub(super) fn not_transactional_error() -> Error {
 }
 
 pub(super) fn abortable_error(cause: Error) -> Error {
-    Error::new(ErrorKind::TransactionAbortable { reason: "one of its records or offset commits failed" })
+    Error::new(ErrorKind::TransactionAbortable { reason: "a send or an offset commit in the transaction failed" })
         .caused_by(cause)
 }

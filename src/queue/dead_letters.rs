@@ -66,8 +66,8 @@ impl DeadLetter {
         self.letter.key.is_some() || self.letter.value.is_some() || self.letter.headers.iter().any(is_copied)
     }
 
-    /// Returns whether a record with this timestamp can be the original. Dead letters written by Kafka, or for corrupt
-    /// records, store no timestamp and match any.
+    /// Returns whether a record with this timestamp can be the one that this dead letter was written for. Dead letters
+    /// that Kafka wrote, and those for corrupt records, store no timestamp and match every record.
     pub(super) fn may_have_timestamp(&self, timestamp: Timestamp) -> bool {
         let name = format!("{DEAD_LETTER_PREFIX}errors.timestamp");
         timestamp == self.timestamp || self.timestamp < 0 || self.letter.headers.iter().all(|(other, _)| *other != name)
@@ -213,8 +213,9 @@ impl Broker {
 
     /// Returns the name of the topic that holds a group's dead letters, if that topic exists.
     fn dead_letter_topic(&self, group: &str) -> Result<Option<String>> {
-        // The argument may name the dead-letter topic itself. That must not match a queue's own topic, which has the
-        // name of its group: a redrive group on that topic would block its retention.
+        // `group` may also be the name of the dead-letter topic itself. Do not read it that way if it names a share
+        // group: a queue's job topic has the same name as its group, and tracking redrives on that topic would block
+        // its retention.
         let topic = Some(group.to_owned()).filter(|_| !self.engine().coordinator.is_share_group(group));
         let names = [self.engine().shares.dead_letter_topic(group)?, Some(format!("dlq.{group}")), topic];
         // A topic that exists but cannot be opened counts as found, so that the caller gets its error.

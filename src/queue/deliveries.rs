@@ -119,7 +119,8 @@ impl Deliveries {
         self.acquire(false)
     }
 
-    /// Acquires one record. With `has_handler`, it skips records that conflict with a handler that is still running.
+    /// Acquires one record. With `has_handler`, it skips a record if a handler from an earlier delivery is still
+    /// processing that record or another with the same key.
     fn acquire(&self, has_handler: bool) -> Result<Option<Delivery>> {
         self.pool.engine.check_open()?;
         // Increment before checking `is_closing`, so that `close` also waits for acquisitions in progress.

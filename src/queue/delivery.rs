@@ -87,8 +87,8 @@ impl Delivery {
         ShareAck::new(self.mark_ended(end).and_then(|round| round.map(|round| self.share.write(&round)).transpose()))
     }
 
-    /// Marks the outcome as pending, and returns a closure that writes it. The worker's next acquisition can then share
-    /// the write.
+    /// Registers the job's outcome in memory, and returns a closure that writes it to the state log. Deferring the
+    /// write lets the worker combine it with the write for its next acquisition.
     pub(super) fn end_deferred(mut self, end: End) -> impl FnOnce() {
         let marked = self.mark_ended(end);
         move || drop(ShareAck::new(marked.and_then(|round| round.map(|round| self.share.write(&round)).transpose())))

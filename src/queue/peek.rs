@@ -41,7 +41,8 @@ impl ReadOnlyBroker {
     /// [`GroupIdNotFound`](ErrorKind::GroupIdNotFound),
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), and errors from reading the directory.
     pub fn unfinished(&self, group: &str, partition: &TopicPartition, max: usize) -> Result<Vec<ConsumedRecord>> {
-        // The schedule is read before the topic, so that a record that moves in between is not missed.
+        // Read the overdue scheduled records before the topic, so that a record that is appended to the topic in
+        // between is not missed.
         let overdue =
             if partition.partition() == 0 { read_overdue_records(self.layout(), partition, max)? } else { Vec::new() };
         let partition = self.partition(partition)?;
@@ -78,8 +79,8 @@ impl ReadOnlyBroker {
         if found.is_none() {
             found = partitions(&format!("dlq.{group}"))?;
         }
-        // The argument may name the dead-letter topic itself, but must not match a queue's own topic, which has the
-        // name of its group.
+        // `group` may also be the name of the dead-letter topic itself. Do not read it that way if it names a group,
+        // because a queue's job topic has the same name as its group.
         if found.is_none() && !self.groups()?.iter().any(|known| known.group == group) {
             found = partitions(group)?;
         }

@@ -25,8 +25,8 @@ impl<'a> Redrive<'a> {
         Redrive { engine, to, counts: Redriven::default(), error: None }
     }
 
-    /// Sends the records of `letters` and syncs them, in every durability mode. Returns for each dead letter whether it
-    /// is handled.
+    /// Resends the records of the dead letters in `letters` and syncs them, regardless of the topic's durability mode.
+    /// Returns for each dead letter whether it can be marked as redriven.
     pub(super) fn send(&mut self, letters: Vec<DeadLetter>) -> Vec<bool> {
         let appended: Vec<_> = letters.into_iter().map(|letter| self.append(letter)).collect();
         let finish = |appended: Result<Option<(Arc<Partition>, Offset)>>| {

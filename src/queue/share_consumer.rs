@@ -41,7 +41,8 @@ struct PolledDelivery {
     delivery_count: i16,
     /// The acknowledgement of each record, in offset order.
     acks: Vec<Option<AcknowledgeType>>,
-    /// For each record, the number of the submission that passed its acknowledgement to the group, or 0 if none has.
+    /// For each record, the sequence number of the call that submitted its acknowledgement to the share group, or 0 if
+    /// the acknowledgement has not been submitted.
     submitted_in: Vec<u32>,
     submission_count: u32,
 }
@@ -416,7 +417,7 @@ impl Drop for ShareConsumer {
     }
 }
 
-/// A share-partition, and the round that must be written for its pending acknowledgements.
+/// A share-partition, and the state log write that will persist its pending acknowledgements.
 type PendingAcks = (Arc<SharePartition>, Result<Option<Arc<WriteRound>>>);
 
 type AckWriteResult = Result<Option<crate::topic::PendingWrite>>;

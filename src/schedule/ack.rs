@@ -15,7 +15,7 @@ use crate::wait::{Completion, CompletionFuture};
 /// You can [`wait`](ScheduleAck::wait) for it, `await` it, [check it](ScheduleAck::try_wait) without blocking, or
 /// [`detach`](ScheduleAck::detach) it. The record stays scheduled in every case.
 #[derive(Debug)]
-#[must_use = "the record may not survive a power failure yet: wait, await or detach"]
+#[must_use = "the record may not be durable yet: call `wait` or `detach` on this acknowledgement, or await it"]
 pub struct ScheduleAck {
     id: ScheduledId,
     write: CompletionFuture<PendingWrite>,

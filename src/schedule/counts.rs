@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deferred_returns_the_field_with_the_old_name() {
+    fn deferred_accessor_returns_the_put_off_field() {
         assert_eq!(ScheduleStats { put_off: 7, ..ScheduleStats::default() }.deferred(), 7);
     }
 }

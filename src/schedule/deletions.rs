@@ -12,15 +12,17 @@ use crate::types::{Offset, TopicPartition};
 
 const KEY_PREFIX: &str = "__schedule.deleted.";
 
-/// The end offset of each slot, by slot number.
+/// The end offset of each partition of the schedule topic, by partition number.
 pub(super) type SlotEnds = BTreeMap<i32, Offset>;
 
-/// For each deleted topic, the end offsets of the slots at its most recent deletion.
+/// For each deleted topic, the end offsets of the schedule topic's partitions at the time of its most recent deletion.
+/// Scheduled records for that topic below these offsets are dropped.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TopicDeletions(HashMap<String, SlotEnds>);
 
 impl TopicDeletions {
-    /// Loads the deletions from the commits of the schedule's group.
+    /// Loads the recorded topic deletions from the committed offsets of the scheduler's internal group, whose metadata
+    /// stores them.
     pub(super) fn load(offsets: &[GroupOffset]) -> Self {
         let parse_end = |text: &str| {
             let (slot, end) = text.split_once('=')?;
@@ -39,15 +41,17 @@ impl TopicDeletions {
         self.0.get(topic).and_then(|ends| ends.get(&slot)).is_some_and(|end| offset < *end)
     }
 
-    /// Records a deletion, and returns the commit that stores it.
+    /// Records that `topic` was deleted when the schedule topic's partitions had the end offsets `ends`. Returns the
+    /// offset commit that persists this.
     pub(super) fn insert(&mut self, topic: &str, ends: SlotEnds) -> (TopicPartition, Offset, String) {
         let text: Vec<_> = ends.iter().map(|(slot, end)| format!("{slot}={end}")).collect();
         self.0.insert(topic.to_owned(), ends);
         (commit_key(topic), 0, text.join(" "))
     }
 
-    /// Lowers the end offsets that lie past the end of a truncated slot, because new entries will reuse those offsets.
-    /// Returns the commits that store the change.
+    /// Lowers each recorded end offset that lies past the current end of its schedule partition. That happens after a
+    /// truncation, and new scheduled records will reuse those offsets. Returns the offset commits that persist the
+    /// change.
     pub(super) fn clamp(&mut self, log_end: impl Fn(i32) -> Option<Offset>) -> Vec<(TopicPartition, Offset, String)> {
         let mut commits = Vec::new();
         for (topic, ends) in self.0.clone() {
@@ -60,7 +64,8 @@ impl TopicDeletions {
         commits
     }
 
-    /// Removes the deletions whose entries have all been deleted, and returns the keys of their commits.
+    /// Forgets each deleted topic whose scheduled records have all been removed from the schedule topic. Returns the
+    /// keys of the offset commits that stored those deletions.
     pub(super) fn prune(&mut self, log_start: impl Fn(i32) -> Option<Offset>) -> Vec<TopicPartition> {
         let is_past = |(slot, end): (&i32, &Offset)| log_start(*slot).is_some_and(|start| *end <= start);
         self.0.extract_if(|_, ends| ends.iter().all(is_past)).map(|(topic, _)| commit_key(&topic)).collect()

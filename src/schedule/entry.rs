@@ -19,7 +19,8 @@ const PARTITION: &str = "__schedule.partition";
 /// The header with the durability that the record requests in addition to its topic's.
 const DURABILITY: &str = "__schedule.durability";
 
-/// The header with the record's id. It is added when the entry is moved from its original offset.
+/// The header with the scheduled record's id. The id encodes the original location, so the header is only added when
+/// the record is copied to another place in the schedule topic.
 const ID: &str = "__schedule.id";
 
 /// The only header of a cancellation entry. It holds the id of the cancelled record.
@@ -60,7 +61,8 @@ pub(super) fn cancellation_headers(id: ScheduledId) -> HeaderList<'static> {
     vec![(CANCELLED, Some(Cow::Owned(id.to_string().into_bytes())))]
 }
 
-/// Returns the headers for moving an entry to a new offset. The first move of a record adds its id.
+/// Returns the headers for copying a scheduled record from schedule partition `slot` to a new offset. The first copy
+/// adds a header with the record's id.
 pub(super) fn headers_for_moved_entry<'a>(entry: &Record<'a>, slot: i32) -> HeaderList<'a> {
     let mut headers: HeaderList<'a> = headers(entry).map(|(name, value)| (name, value.map(Cow::Borrowed))).collect();
     let has_id = headers.iter().any(|(name, _)| *name == ID || *name == CANCELLED);
@@ -116,8 +118,8 @@ fn headers<'a>(entry: &Record<'a>) -> impl Iterator<Item = (&'a str, Option<&'a 
     entry.headers().filter_map(|header| Some((str::from_utf8(header.key_bytes()).ok()?, header.value())))
 }
 
-/// Returns whether `entry` can be the original entry of the record `id`: it has the id's due time and is not a
-/// cancellation.
+/// Returns whether `entry` can be the scheduled record that `id` was issued for: its due time matches the id, and it is
+/// not a cancellation.
 pub(super) fn is_original_entry(entry: &Record<'_>, id: ScheduledId) -> bool {
     let at: Timestamp = entry.timestamp();
     at == id.at() && headers(entry).next().is_some_and(|(name, _)| name == TOPIC)

@@ -21,7 +21,8 @@ use crate::types::{Offset, Timestamp};
 pub struct ScheduledId {
     // The due time comes first, so that the derived order sorts ids by due time.
     at: Timestamp,
-    /// The slot and offset at which the record was first stored. The entry may have moved since.
+    /// The partition of the schedule topic, and the offset in it, at which the record was first stored. The record may
+    /// have been copied elsewhere since.
     slot: i32,
     offset: Offset,
 }

@@ -29,7 +29,7 @@ fn sent_timestamps(broker: &Broker) -> Vec<Timestamp> {
 }
 
 #[test]
-fn hour_larger_than_the_memory_limit_is_sent_in_order() {
+fn records_due_in_one_hour_are_sent_in_order_even_if_they_exceed_the_memory_limit() {
     const COUNT: i64 = 2000;
     for is_reopened in [false, true] {
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());

@@ -21,8 +21,8 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, Timestamp};
 
-/// The maximum number of entries of one slot that are held in memory before they are due. The slot is reread for later
-/// ones.
+/// The maximum number of not yet due records that are held in memory for one partition of the schedule topic. Records
+/// with later due times are found by reading the partition again.
 const UPCOMING_MAX: usize = 1 << 18;
 
 /// The records for one topic that are due and not yet visible in it.
@@ -40,12 +40,13 @@ impl Overdue {
     }
 }
 
-/// The overdue counts of the slots that have been scanned so far.
+/// The counts of overdue scheduled records, for the partitions of the schedule topic that have been scanned so far.
 #[derive(Debug)]
 pub(super) struct OverdueIndex {
-    /// The progress that the wheel last reported.
+    /// The sending progress that the timing wheel last reported.
     progress: WheelProgress,
-    /// The slot and offset of each entry that the wheel has processed and that `progress` does not cover yet.
+    /// The schedule partition and offset of each record that the timing wheel has processed since it last reported
+    /// `progress`.
     processed: HashSet<(i32, Offset)>,
     /// Batches that were appended to their topics and may not be visible yet, with their end offsets.
     appended: Vec<(Arc<Partition>, Offset, Overdue)>,
@@ -54,7 +55,8 @@ pub(super) struct OverdueIndex {
 
 #[derive(Debug, Default)]
 struct SlotCounts {
-    /// The first offset that was scanned. `read_to` is the end of the scanned range.
+    /// The first offset that was scanned in this partition of the schedule topic. `read_to` is the end of the scanned
+    /// range.
     start: Offset,
     read_to: Offset,
     /// Entries that are due by this time are in `due`.
@@ -64,7 +66,8 @@ struct SlotCounts {
     upcoming: BTreeMap<ScheduledId, Uuid>,
     due: HashMap<Uuid, TopicCounts>,
     cancelled: BTreeSet<ScheduledId>,
-    /// Whether an entry that is counted as due was cancelled, so that the slot must be counted again.
+    /// Whether a record that is counted as due was cancelled, so that this partition of the schedule topic must be
+    /// counted again.
     is_stale: bool,
 }
 
@@ -79,7 +82,8 @@ impl OverdueIndex {
         OverdueIndex { progress, processed: HashSet::new(), appended: Vec::new(), slots: HashMap::new() }
     }
 
-    /// Records the wheel's progress. All entries that it covers are durable at their destination.
+    /// Stores the timing wheel's sending progress. All scheduled records that `progress` covers are durable at their
+    /// destination.
     pub(super) fn advance(&mut self, progress: WheelProgress) {
         if progress.hour != self.progress.hour {
             self.slots.remove(&slot_of(self.progress.hour));
@@ -89,7 +93,8 @@ impl OverdueIndex {
         self.appended.clear();
     }
 
-    /// Stops counting entries of `slot`. `topic` is the id of their topic, if they were counted for one.
+    /// Removes the records `keys` of schedule partition `slot` from the overdue counts. `topic` is the id of the target
+    /// topic that they were counted for, if any.
     pub(super) fn mark_processed(&mut self, slot: i32, keys: &[EntryKey], topic: Option<Uuid>) {
         for &(time, offset) in keys {
             if self.processed.insert((slot, offset))
@@ -103,7 +108,8 @@ impl OverdueIndex {
         }
     }
 
-    /// Stops counting entries in `slot`, and counts them as appended until `partition` is visible up to `end`.
+    /// Notes that the records `keys` of schedule partition `slot` were appended to their target `partition`. They still
+    /// count as overdue until readers of `partition` can see the offsets below `end`.
     pub(super) fn mark_appended(&mut self, slot: i32, keys: &[EntryKey], partition: &Arc<Partition>, end: Offset) {
         self.mark_processed(slot, keys, Some(partition.topic_id()));
         let mut batch = Overdue::default();
@@ -113,15 +119,16 @@ impl OverdueIndex {
         self.appended.push((Arc::clone(partition), end, batch));
     }
 
-    /// Discards the counts of a slot in which an entry has become unreadable.
+    /// Discards the overdue counts for schedule partition `slot`, because one of its records has become unreadable.
     pub(super) fn invalidate(&mut self, slot: i32) {
         self.slots.remove(&slot);
     }
 
-    /// Scans one fetch from `slot`. Returns whether the slot's counts are now complete.
+    /// Reads the next chunk of `slot`, a partition of the schedule topic, and updates its overdue counts. Returns
+    /// whether the whole partition has now been counted.
     fn read_slot(&mut self, schedule: &Schedule, slot: &Partition, now: Timestamp) -> Result<bool> {
         let number = slot.name().partition();
-        // The wheel skips a slot that cannot be opened, and logs that.
+        // Skip a schedule partition that cannot be opened. The timing wheel skips it too, and logs the error.
         let (Ok(log_start), Ok(end)) = (slot.log_start(), slot.high_watermark()) else { return Ok(true) };
         let progress = Some(self.progress).filter(|progress| slot_of(progress.hour) == number);
         let start = log_start.max(progress.map_or(0, |progress| progress.moved));
@@ -192,8 +199,8 @@ impl SlotCounts {
         }
     }
 
-    /// Returns false if the clock has left the counted time range, or if counted entries may have moved to another
-    /// slot.
+    /// Returns whether these counts can still be used. They cannot if `now` is outside the time range that they cover,
+    /// or if counted records may have been moved to another partition of the schedule topic.
     fn is_valid(&self, start: Offset, now: Timestamp) -> bool {
         let is_empty = self.due.is_empty() && self.upcoming.is_empty();
         (self.counted_until..=self.horizon).contains(&now) && (start <= self.start || is_empty)
@@ -255,10 +262,11 @@ impl SlotCounts {
 }
 
 impl Schedule {
-    /// Counts the records for `topic` that are due and not yet visible in it, in amortised constant time.
+    /// Counts the scheduled records for `topic` that are due and not yet visible in the topic, in amortised constant
+    /// time.
     ///
-    /// A caller that calls this first and then inspects the topic sees a record that is being sent in at least one of
-    /// the two.
+    /// Call this before inspecting the topic. A record that is being sent concurrently is then seen at least once: in
+    /// this count, in the topic, or in both.
     pub(crate) fn overdue(&self, topic: &str) -> Result<Overdue> {
         let (Some(slots), Ok(topic)) = (self.topic()?, self.topics.get(topic)) else { return Ok(Overdue::default()) };
         loop {
@@ -277,7 +285,7 @@ pub(super) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Resu
     slot.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).or_else(|error| {
         match error.kind() {
             ErrorKind::CorruptRecord { offset, .. } => {
-                tracing::warn!("a scheduled record is corrupt, and is not counted: {error}");
+                tracing::warn!("skipping a corrupt scheduled record while counting overdue records: {error}");
                 Ok(Records::empty(slot.name().clone(), offset + 1))
             }
             ErrorKind::OffsetOutOfRange { log_start, .. } => Ok(Records::empty(slot.name().clone(), *log_start)),

@@ -11,10 +11,10 @@ pub(super) type EntryKey = (Timestamp, Offset);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WheelProgress {
     pub(super) hour: Hour,
-    /// Among the entries below offset `late`, those that sort before this key were sent.
+    /// The due time and offset up to which records were sent. It applies only to records stored below offset `late`.
     pub(super) sent: EntryKey,
     pub(super) late: Offset,
-    /// All entries below this offset were sent or moved to another slot.
+    /// All scheduled records below this offset were either sent or moved to another partition of the schedule topic.
     pub(super) moved: Offset,
 }
 
@@ -24,13 +24,15 @@ impl WheelProgress {
         WheelProgress { hour, sent: (Timestamp::MIN, 0), late: 0, moved: 0 }
     }
 
-    /// Returns whether the entry with this key was already sent or moved.
+    /// Returns whether the scheduled record with this due time and offset was already sent, or moved to another
+    /// partition of the schedule topic.
     pub(super) fn covers(&self, key: EntryKey) -> bool {
         let (_, offset) = key;
         offset < self.moved || (offset < self.late && key < self.sent)
     }
 
-    /// Formats the progress as commit metadata. `late` is stored as the committed offset.
+    /// Formats the progress as the metadata string of an offset commit. The field `late` is not included, because it is
+    /// stored as the committed offset itself.
     pub(super) fn to_text(self) -> String {
         let WheelProgress { hour, sent: (time, offset), moved, .. } = self;
         format!("hour={hour} time={time} offset={offset} moved={moved}")
@@ -60,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn late_entries_are_not_covered_by_progress() {
+    fn entries_added_after_their_due_time_passed_do_not_count_as_sent() {
         let progress = WheelProgress { sent: (100, 7), late: 20, moved: 3, ..WheelProgress::start_of(0) };
         assert!(progress.covers((100, 6)) && progress.covers((99, 19)) && progress.covers((500, 2)));
         assert!(!progress.covers((100, 7)) && !progress.covers((101, 5)) && !progress.covers((99, 20)));

@@ -51,17 +51,18 @@ pub(crate) struct Schedule {
     pub(super) counts: ScheduleCounts,
 }
 
-/// The position of the timing wheel. A thread that adds an entry holds the read lock meanwhile, so that the wheel
-/// cannot pass an entry that is being added. No application code runs under the lock.
+/// The current position of the timing wheel. A thread holds the read lock on it while adding a scheduled record, so
+/// that the wheel cannot advance past a record that is being added. No application code runs under the lock.
 #[derive(Debug)]
 pub(super) struct WheelPosition {
-    /// The wheel's current hour. Entries due in or before it are added to its slot. `None` until the first record is
-    /// scheduled, which starts the wheel at the current hour.
+    /// The hour that the timing wheel is processing. Records that are due in or before this hour are stored in this
+    /// hour's partition of the schedule topic. `None` until the first record is scheduled, which starts the wheel at
+    /// the current hour.
     pub(super) hour: Option<Hour>,
     /// The wall-clock time of the wheel's last check. Entries due by then may already be in the process of being sent.
     pub(super) checked_at: Timestamp,
-    /// The entries of the current hour that the wheel has taken for sending. After the clock was set back, this can be
-    /// ahead of `checked_at`.
+    /// Which records of the current hour the timing wheel has started to send. If the wall clock was set back, this can
+    /// include records that are due after `checked_at`.
     pub(super) taken: WheelProgress,
 }
 
@@ -69,7 +70,8 @@ impl WheelPosition {
     /// Returns whether the wheel may already have taken the record for sending, so that it cannot be cancelled.
     fn has_passed(&self, id: ScheduledId) -> bool {
         let is_taken = |hour| self.taken.hour == hour && self.taken.covers((id.at(), id.offset()));
-        // A record due by the current hour is either in that hour's slot, or was in the slot of an hour that has ended.
+        // A record that is due by the current hour is stored either in this hour's partition, where the progress shows
+        // whether it was taken, or in the partition of an hour that was already processed.
         let is_past = |hour| hour_of(id.at()) <= hour && (id.slot() != slot_of(hour) || is_taken(hour));
         id.at() <= self.checked_at || self.hour.is_some_and(is_past)
     }
@@ -82,8 +84,8 @@ enum EntryKind<'a> {
     Cancel(ScheduledId),
 }
 
-/// Holds the wheel between runs. A thread takes the wheel out to run it without a lock, because the run may wake
-/// application tasks.
+/// Stores the timing wheel while no thread is running it. A thread moves the wheel out of the cell to run it, so that
+/// no lock is held when the wheel wakes application tasks.
 #[derive(Debug)]
 struct WheelCell {
     wheel: Option<Box<TimingWheel>>,
@@ -100,7 +102,8 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_millis(5);
 const SEGMENT_BYTES: u64 = 128 << 20;
 
 impl Schedule {
-    /// Opens the schedule at its last committed progress. No slot is read until the timer runs the wheel.
+    /// Opens the schedule at its last committed progress. The schedule topic is not read until the timer first runs the
+    /// timing wheel.
     pub(crate) fn open(
         topics: &Arc<Topics>,
         coordinator: &Arc<GroupCoordinator>,
@@ -109,7 +112,7 @@ impl Schedule {
         config: &BrokerConfig,
     ) -> Arc<Self> {
         let now = clock.now();
-        // Without committed progress, the wheel must scan all slots.
+        // Without committed progress, the timing wheel must scan all partitions of the schedule topic.
         let topic_exists = topics.get(SCHEDULE_TOPIC).is_ok();
         let committed = if topic_exists { TimingWheel::load_committed(coordinator) } else { None };
         let wheel = TimingWheel::new(committed, first_hour(hour_of(now)));
@@ -164,7 +167,9 @@ impl Schedule {
         check_size(topic.config(), record, at)?;
         let headers = headers_for_new_entry(record, partition);
         let appended = self.append(record.get_key(), record.get_value(), &headers, at, EntryKind::Add(&topic))?;
-        let (slot, end) = appended.ok_or_else(|| Error::illegal_state("the schedule did not accept the record"))?;
+        let (slot, end) = appended.ok_or_else(|| {
+            Error::illegal_state("internal error: the scheduled record was not appended to the schedule topic")
+        })?;
         let id = ScheduledId::new(at, slot.name().partition(), end - 1);
         let due = Duration::from_millis(u64::try_from(at.saturating_sub(self.clock.now())).unwrap_or(0));
         self.timer.wake_at(self, self.clock.instant() + due.min(CLOCK_CHECK_INTERVAL));
@@ -182,8 +187,9 @@ impl Schedule {
         appended.map_or(Ok(false), |(slot, end)| PendingWrite::new(slot, end).wait().map(|()| true))
     }
 
-    /// Appends an entry to the slot for time `at`, and returns the slot and the entry's end offset. Returns `None` for
-    /// the cancellation of a record that the wheel may already have sent.
+    /// Appends a scheduled record or a cancellation to the schedule topic's partition for time `at`. Returns that
+    /// partition and the offset after the appended record. Returns `None` instead of cancelling a record that may
+    /// already have been sent.
     fn append(
         &self,
         key: Option<&[u8]>,
@@ -219,7 +225,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the topic that the entry at `offset` of `slot` was scheduled for, unless that has been deleted.
+    /// Looks up the target topic `name` of the scheduled record at `offset` of schedule partition `slot`. Fails if the
+    /// topic was deleted after the record was scheduled.
     pub(super) fn target_topic(&self, name: &str, slot: i32, offset: Offset) -> Result<Arc<Topic>> {
         // The topic is looked up first, because a deletion is recorded before its name can be reused.
         let topic = self.topics.get(name)?;
@@ -240,15 +247,17 @@ impl Schedule {
             let obsolete = deletions.prune(|slot| slots.partition(slot).ok()?.log_start().ok());
             ((!ends.is_empty()).then(|| deletions.insert(name, ends.clone())), ends, obsolete)
         };
-        // Sync the slots first. If a power failure truncated one, later entries would get offsets below its recorded
-        // end, and be dropped.
+        // Sync the schedule partitions before recording their end offsets. Otherwise a power failure could truncate a
+        // partition, and records scheduled later would get offsets below the recorded end and be dropped by mistake.
         for (slot, end) in ends {
             slots.partition(slot)?.sync_to(end)?;
         }
         if !obsolete.is_empty()
             && let Err(error) = self.coordinator.delete_offsets(GROUP, &obsolete)
         {
-            tracing::warn!("cannot remove obsolete commits of group {GROUP}: {error}");
+            tracing::warn!(
+                "cannot delete obsolete committed offsets of the scheduler's internal group {GROUP}: {error}"
+            );
         }
         commit.map_or(Ok(()), |commit| self.coordinator.commit_internal_offsets(GROUP, &[commit]))
     }
@@ -262,11 +271,11 @@ impl Schedule {
         })
     }
 
-    /// Copies the first `count` of `entries` from `slot` to the slot of `hour`, and returns the target slot and its end
-    /// offset.
+    /// Copies the first `count` of `entries` from the schedule partition `slot` to the schedule partition for `hour`.
+    /// Returns the partition that was written and its end offset.
     ///
-    /// If that slot's partition has failed, the slots of the next two hours are tried, from which the wheel later moves
-    /// the entries again. Entries for deleted topics are dropped.
+    /// If the partition for `hour` has failed, the partitions for the next two hours are tried, and the timing wheel
+    /// later moves the records again. Records for deleted topics are dropped.
     pub(super) fn move_entries(
         &self,
         slot: &Partition,
@@ -306,15 +315,15 @@ impl Schedule {
         outcome
     }
 
-    /// Reads the entry at `offset` of a slot. Returns `None` if it is missing or corrupt. Corruption is counted and
-    /// logged.
+    /// Reads the record at `offset` of `slot`, a partition of the schedule topic. Returns `None` if the record is
+    /// missing or corrupt. Corruption is counted and logged.
     pub(super) fn read_entry(&self, slot: &Partition, offset: Offset) -> Result<Option<Records>> {
         let entries = self.read(slot, offset, &one_batch())?;
         Ok(entries.iter().next().is_some_and(|first| first.offset() == offset).then_some(entries))
     }
 
-    /// Reads the entries of a slot, starting at `offset`. Corruption is counted and logged, and yields an empty result
-    /// whose next offset skips it.
+    /// Reads records from `slot`, a partition of the schedule topic, starting at `offset`. Corruption is counted and
+    /// logged, and yields an empty result whose next offset is past the corrupt data.
     pub(super) fn read(&self, slot: &Partition, offset: Offset, options: &FetchOptions) -> Result<Records> {
         let error = match slot.fetch(offset, options).and_then(|fetched| fetched.decode(true)) {
             Ok(records) => return Ok(records),
@@ -344,7 +353,7 @@ impl Schedule {
         self.slots.existing()
     }
 
-    /// Lowers the number of entries of an hour that are held in memory.
+    /// Lowers the limit on how many of the current hour's scheduled records are indexed in memory.
     #[cfg(all(test, feature = "simulation"))]
     pub(super) fn limit_memory(&self, entries: usize) {
         if let Some(wheel) = &mut self.wheel_cell.lock().wheel {
@@ -408,7 +417,8 @@ impl Drop for WheelGuard<'_> {
     fn drop(&mut self) {
         let schedule = self.schedule;
         let wheel = match self.wheel.take() {
-            // After a panic, the wheel's state is unreliable. Restart from the last commit and reread the slot.
+            // After a panic, the timing wheel's state is unreliable. Restart from the last commit and read the current
+            // hour's partition again.
             Some(wheel) if thread::panicking() => {
                 let wheel = wheel.restarted();
                 *schedule.overdue.lock() = OverdueIndex::new(wheel.progress());
@@ -423,8 +433,8 @@ impl Drop for WheelGuard<'_> {
     }
 }
 
-/// Returns the settings of the schedule topic. The wheel deletes processed entries itself, so retention is off.
-/// Segments do not roll by age, because the timestamps in one slot can be weeks apart.
+/// Returns the settings of the schedule topic. The timing wheel deletes processed records itself, so retention is off.
+/// Segments do not roll by age, because the timestamps in one partition can be weeks apart.
 pub(super) fn topic_config() -> TopicConfig {
     let len_max = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Delete).retention(None).retention_bytes(None);
@@ -462,7 +472,8 @@ fn check_size(config: &TopicConfig, record: &ProducerRecord<'_>, at: Timestamp) 
     if size <= limit { Ok(()) } else { Err(Error::new(ErrorKind::RecordTooLarge { size, limit })) }
 }
 
-/// Returns whether a record with this id was scheduled. It returns true if that can no longer, or not yet, be checked.
+/// Returns false if the schedule topic shows that no record with this id was ever scheduled. Returns true if one was,
+/// or if the record at the offset in the id has been deleted or is not visible yet.
 fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
     let Ok(slot) = topic.partition(id.slot()) else { return Ok(false) };
     if slot.log_end()? <= id.offset() {
@@ -480,7 +491,7 @@ fn one_batch() -> FetchOptions {
     FetchOptions::new().max_partition_bytes(1)
 }
 
-/// Returns the topic partition of the slot with this number.
+/// Returns the name of the schedule topic's partition with this number.
 pub(super) fn slot_name(number: i32) -> TopicPartition {
     TopicPartition::new(SCHEDULE_TOPIC, number)
 }

@@ -16,8 +16,8 @@ use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, Topic};
 use crate::types::{Compression, Durability, Offset};
 
-/// A set of due entries that are being sent. If the disk is full, the unsent entries stay here, and no later entries
-/// are started.
+/// A set of due scheduled records that are being appended to their target topics. If the disk is full, the unsent
+/// records remain in this set for a retry, and no later records are sent before them.
 #[derive(Debug)]
 pub(super) struct DueSend {
     /// The entries that have not been appended to their topics yet, in sending order.
@@ -36,7 +36,7 @@ pub(super) struct DueSend {
 #[derive(Clone, Copy)]
 struct SendContext<'a> {
     schedule: &'a Schedule,
-    /// The slot that stores the entries.
+    /// The partition of the schedule topic that stores the records being sent.
     slot: &'a Arc<Partition>,
     /// The hour to which entries for a failed partition are deferred.
     next_hour: Hour,
@@ -92,7 +92,8 @@ const BUFFERED_BYTES_MAX: usize = 4 << 20;
 /// The maximum size in bytes of a batch with several records.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
-/// A queue partition below this size accepts due jobs regardless of `store.max.bytes`.
+/// A queue's partition that is smaller than this many bytes counts as drained, and accepts due scheduled jobs even
+/// beyond `store.max.bytes`.
 const DRAINED_BYTES_MAX: u64 = 64 << 10;
 
 impl DueSend {
@@ -270,7 +271,8 @@ impl DueSend {
         Ok(())
     }
 
-    /// Syncs the appended records in every durability mode: once they count as sent, they are the only copy.
+    /// Syncs the records that were appended to their target topics, regardless of those topics' durability modes. Once
+    /// a record counts as sent, its copy in the schedule topic may be deleted.
     fn make_durable(&mut self, context: SendContext<'_>) -> Result<()> {
         let is_unsynced = |appended: &&AppendedBatch| appended.partition.durable_end() < appended.end;
         let unsynced = self.appended.iter().filter(is_unsynced);
@@ -320,8 +322,8 @@ impl TargetBatch {
         let TargetBatch { partition, batch, durability, keys } = self;
         let log = partition.log()?;
         log.check_failure()?;
-        // A slot is freed only after its jobs have entered their queue, so a drained queue accepts them even beyond
-        // `store.max.bytes`.
+        // Space in the schedule topic is freed only after its jobs have been appended to their queue. So a nearly empty
+        // queue accepts them even beyond `store.max.bytes`.
         let is_drained_queue = log.config().get_retention_share_hold() && partition.size()? < DRAINED_BYTES_MAX;
         if !is_drained_queue {
             schedule.reserve_space(batch.len() as u64)?;
@@ -330,9 +332,11 @@ impl TargetBatch {
         let batch = batch
             .finish(compression, level)
             .map_err(|malformed| encoding_error(&malformed, batch_len_max(&log.config())))?;
-        // Locked during the append, so that no caller counts a record both here and in its topic.
+        // Hold the lock on the overdue counts during the append, so that no caller counts a record both as overdue and
+        // as part of its topic.
         let mut overdue = schedule.overdue.lock();
-        // A job that its queue has accepted stays accepted if the queue's limit is lowered.
+        // A job passed the queue's size limit when it was scheduled, so it is appended even if that limit has been
+        // lowered since.
         let appended = if log.config().get_retention_share_hold() {
             partition.append_copy(batch)
         } else {

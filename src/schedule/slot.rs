@@ -15,7 +15,7 @@ pub(super) fn hour_of(time: Timestamp) -> Hour {
     time.div_euclid(HOUR_MS)
 }
 
-/// Returns the slot that stores the records due in `hour`.
+/// Returns the number of the schedule topic's partition that stores the records due in `hour`.
 pub(super) fn slot_of(hour: Hour) -> i32 {
     hour.rem_euclid(HOURS_PER_REVOLUTION) as i32 // below SCHEDULE_PARTITIONS
 }
@@ -25,8 +25,8 @@ pub(super) fn end_of_hour(hour: Hour) -> Timestamp {
     hour.saturating_mul(HOUR_MS).saturating_add(HOUR_MS - 1)
 }
 
-/// Returns the slots that can hold due entries while the wheel is at `hour`. Entries that were deferred because of a
-/// failed partition can be up to two hours ahead.
+/// Returns the schedule topic's partitions that can hold due records while the timing wheel is at `hour` and the wall
+/// clock is at `wall_hour`. Records that were deferred because a partition failed can be stored up to two hours ahead.
 pub(super) fn pending_slots(hour: Hour, wall_hour: Hour) -> impl Iterator<Item = i32> + Clone {
     let distance = wall_hour.saturating_sub(hour);
     let count = if distance <= -HOURS_PER_REVOLUTION {
@@ -37,8 +37,8 @@ pub(super) fn pending_slots(hour: Hour, wall_hour: Hour) -> impl Iterator<Item =
     (0..count).map(move |ahead| slot_of(hour.saturating_add(ahead)))
 }
 
-/// Returns the hour at which a wheel without committed progress starts. It is one revolution before `wall_hour`, so that
-/// every slot is visited.
+/// Returns the hour at which the timing wheel starts if it has no committed progress. That is one full revolution
+/// before `wall_hour`, so that every partition of the schedule topic is visited.
 pub(super) fn first_hour(wall_hour: Hour) -> Hour {
     wall_hour - (HOURS_PER_REVOLUTION - 1)
 }
@@ -63,14 +63,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hours_map_to_slots_modulo_the_slot_count() {
+    fn hours_map_to_timing_wheel_slots_modulo_the_slot_count() {
         assert_eq!((hour_of(0), hour_of(3_599_999), hour_of(3_600_000), hour_of(-1)), (0, 0, 1, -1));
         assert_eq!([0, 1, 255, 256, 257 + 512, -1].map(slot_of), [0, 1, 255, 0, 1, 255]);
         assert_eq!(slot_of(hour_of(Timestamp::MAX)), slot_of(Timestamp::MAX / HOUR_MS));
     }
 
     #[test]
-    fn wheel_advances_hourly_and_catches_up_within_one_revolution() {
+    fn timing_wheel_advances_hourly_and_catches_up_at_most_one_revolution_after_a_clock_jump() {
         assert_eq!(next_hour(1000, 1000), None);
         assert_eq!(next_hour(1000, 1001), Some(1001));
         assert_eq!(next_hour(1000, 1256), Some(1001));

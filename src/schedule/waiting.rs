@@ -10,8 +10,8 @@ use crate::types::{Offset, Timestamp};
 /// The maximum number of entries of an hour that are held in memory, at 16 bytes each.
 pub(super) const IN_MEMORY_MAX: usize = 4 << 20;
 
-/// The unsent entries of the current hour. If there are too many, the latest ones are evicted from memory, and the slot
-/// is reread for them later.
+/// An in-memory index of the current hour's unsent scheduled records. If there are too many, those with the latest due
+/// times are evicted, and are found again later by rereading the hour's partition.
 #[derive(Debug)]
 pub(super) struct UnsentEntries {
     max: usize,
@@ -59,7 +59,8 @@ impl UnsentEntries {
         self.cancelled.contains(id)
     }
 
-    /// Evicts the latest quarter of the entries, so that the cost of eviction stays constant for each entry.
+    /// Evicts the quarter of the entries with the latest due times. Evicting in bulk keeps the amortised cost per entry
+    /// constant.
     fn evict_latest(&mut self) {
         let mut keys = std::mem::take(&mut self.due).into_vec();
         let kept = keys.len() / 4 * 3;
@@ -76,18 +77,20 @@ impl UnsentEntries {
         self.due.is_empty() && self.late.is_empty()
     }
 
-    /// Returns whether so many late entries are in memory that they must be sent before more of the slot is read.
+    /// Returns whether the in-memory limit is reached by records that were already overdue when they were added. These
+    /// must be sent before more of the hour's partition is read.
     pub(super) fn is_full(&self) -> bool {
         self.max <= self.late.len()
     }
 
-    /// Returns whether the slot must be reread, because only evicted entries remain. If so, it clears the eviction
-    /// boundary.
+    /// Returns whether the hour's partition must be read again, because all remaining records were evicted from memory.
+    /// If so, resets `evicted_from`.
     pub(super) fn take_needs_reread(&mut self) -> bool {
         self.due.is_empty() && self.evicted_from.take().is_some()
     }
 
-    /// Removes and returns up to `count` entries that are due at `now`, the late ones first.
+    /// Removes and returns up to `count` entries that are due at `now`. Entries that were already overdue when they
+    /// were added come first.
     pub(super) fn take_due(&mut self, now: Timestamp, count: usize) -> DueEntries {
         let late = self.late.iter().filter(|(_, time)| **time <= now).take(count);
         let mut keys: Vec<_> = late.map(|(offset, time)| (*time, *offset)).collect();
@@ -105,12 +108,12 @@ impl UnsentEntries {
         DueEntries { keys, last }
     }
 
-    /// Returns the offset of the first unsent late entry.
+    /// Returns the lowest offset among the unsent entries that were already overdue when they were added.
     pub(super) fn first_late(&self) -> Option<Offset> {
         self.late.first_key_value().map(|(offset, _)| *offset)
     }
 
-    /// Returns the due time of the next entry that is not late.
+    /// Returns the earliest due time among the entries, ignoring those that were already overdue when they were added.
     pub(super) fn next_due_time(&self) -> Option<Timestamp> {
         self.due.peek().map(|Reverse((time, _))| *time)
     }
@@ -119,7 +122,8 @@ impl UnsentEntries {
 /// The due entries to send next.
 pub(super) struct DueEntries {
     pub(super) keys: Vec<EntryKey>,
-    /// The last of the entries that are not late.
+    /// The due time and offset of the last of these entries, ignoring those that were already overdue when they were
+    /// added.
     pub(super) last: Option<EntryKey>,
 }
 
@@ -128,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_ordered_by_due_time_and_late_entries_by_offset() {
+    fn overdue_entries_come_first_in_offset_order_and_the_rest_by_due_time() {
         let mut waiting = UnsentEntries::new(100);
         for key in [(30, 0), (10, 1), (20, 2), (10, 3), (90, 4)] {
             waiting.add(key);
@@ -149,7 +153,7 @@ mod tests {
 
     /// Rereads the hour as the wheel does, and checks that every entry is returned once, in order.
     #[test]
-    fn hour_larger_than_the_limit_is_read_in_several_passes() {
+    fn hour_with_more_entries_than_the_memory_limit_is_read_in_several_passes() {
         let hour: Vec<EntryKey> = (0..10_000).map(|offset| (offset * 7919 % 1000, offset)).collect();
         let mut waiting = UnsentEntries::new(1000);
         let (mut sent, mut reads, mut last) = (Vec::new(), 0, (Timestamp::MIN, 0));

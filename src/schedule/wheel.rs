@@ -35,8 +35,8 @@ const RECORDS_PER_COMMIT: usize = 1000;
 /// The number of fetches, of up to 1 MiB each, after which the wheel yields the timer thread to other tasks.
 const FETCHES_PER_RUN: usize = 8;
 
-/// The maximum number of entries that are moved in one batch. It is small, because each entry is later read
-/// individually.
+/// The maximum number of scheduled records per batch when they are copied within the schedule topic. It is small,
+/// because each record is later read individually, which reads its whole batch.
 const MOVE_BATCH_RECORDS: usize = 32;
 
 #[derive(Debug)]
@@ -50,22 +50,22 @@ pub(super) struct TimingWheel {
     last_commit_at: Option<Instant>,
     /// The number of records that were sent since the last commit.
     uncommitted_count: usize,
-    /// The offset up to which the slot has been read, or `None` if reading has not started.
+    /// The offset up to which the current hour's partition has been read, or `None` if reading has not started.
     read_to: Option<Offset>,
-    /// The slot's end offset at the last check. Nothing is sent until the slot is read up to here, because a
-    /// cancellation follows the record that it cancels. The exception is when [late entries fill the
-    /// memory](UnsentEntries::is_full): sending then starts earlier.
+    /// The end offset of the current hour's partition at the last check. Nothing is sent until the partition is read up
+    /// to here, because a later record may cancel an earlier one. Sending starts sooner only if [overdue records fill
+    /// the in-memory index](UnsentEntries::is_full).
     read_target: Offset,
     unsent: UnsentEntries,
     sending: Option<DueSend>,
-    /// Whether the slot has entries for a later revolution.
+    /// Whether the current hour's partition also holds records that are due in a later revolution of the wheel.
     has_later_entries: bool,
     /// Set once the current hour has ended.
     ending: Option<EndingHour>,
-    /// The slots and end offsets to which entries were moved, until those writes are durable.
+    /// The schedule partitions that records were copied to, with their end offsets, kept until those writes are synced.
     moved_to: Vec<(Arc<Partition>, Offset)>,
-    /// The slots whose processed entries cannot be deleted, with the end offsets of those entries. They are stored with
-    /// the next commit.
+    /// The schedule partitions whose processed records could not be deleted, each with the offset after those records.
+    /// They are persisted with the next offset commit.
     uncleared: Vec<(TopicPartition, Offset, String)>,
     /// The number of sends so far, which drives the round-robin choice of partitions.
     send_count: usize,
@@ -74,11 +74,12 @@ pub(super) struct TimingWheel {
     has_logged_error: bool,
 }
 
-/// The state of an hour that has ended and whose slot is being cleared.
+/// The state of an hour that has ended, while its partition of the schedule topic is being emptied.
 #[derive(Clone, Copy, Debug)]
 struct EndingHour {
     next: Hour,
-    /// The slot's end offset at the moment when new entries were redirected to the next hour.
+    /// The end offset of the hour's partition at the moment when new records were redirected to the next hour's
+    /// partition.
     end: Offset,
 }
 
@@ -189,7 +190,8 @@ impl TimingWheel {
         Ok(self.next_delay(schedule))
     }
 
-    /// Reads the clock and the slot's end offset, and skips past hours whose slots are empty.
+    /// Reads the wall clock and the end offset of the current hour's partition, and skips past hours whose partitions
+    /// are empty.
     fn poll_clock_and_slot(&mut self, schedule: &Schedule, topic: &Topic) -> Result<()> {
         if self.ending.is_some() || self.read_to.is_some_and(|read_to| read_to < self.read_target) {
             return Ok(()); // finish the work in progress first
@@ -205,10 +207,14 @@ impl TimingWheel {
                 (Ok(start), Ok(end)) => (start, end),
                 (Err(error), _) | (_, Err(error)) => {
                     let Some(next) = next else { return Err(error) };
-                    // After a repair, the slot's records are sent in the next revolution.
+                    // Skip this hour. If its partition is repaired, its records are sent in the wheel's next
+                    // revolution.
                     position.hour = Some(next);
                     drop(position);
-                    tracing::error!("skipping an hour of the schedule whose partition cannot be read: {error}");
+                    tracing::error!(
+                        "skipping one hour's scheduled records, because the partition that stores them cannot be \
+                     read: {error}"
+                    );
                     self.start_hour(next);
                     continue;
                 }
@@ -236,7 +242,7 @@ impl TimingWheel {
         }
     }
 
-    /// Moves a wheel without committed progress to the hour that the first scheduled record has chosen.
+    /// If the wheel has no committed progress, moves it to the hour in which the first record was scheduled.
     fn adopt_initial_hour(&mut self, schedule: &Schedule) {
         if std::mem::replace(&mut self.is_new, false)
             && let Some(hour) = schedule.position.read().hour
@@ -245,7 +251,8 @@ impl TimingWheel {
         }
     }
 
-    /// Returns the offset of the first entry in a slot that has been neither deleted nor moved.
+    /// Returns the offset of the first record in the schedule partition `slot` that has been neither deleted nor moved
+    /// elsewhere.
     fn first_offset(&self, slot: &Partition) -> Result<Offset> {
         Ok(slot.log_start()?.max(self.progress.moved))
     }
@@ -257,7 +264,8 @@ impl TimingWheel {
         (self.has_later_entries, self.ending) = (false, None);
     }
 
-    /// Reads the slot towards `read_target`. Returns false if more must be read before records can be sent.
+    /// Reads more of `slot`, the current hour's partition, up to `read_target`. Returns false if more must be read
+    /// before records can be sent.
     fn read_slot(&mut self, schedule: &Schedule, slot: &Arc<Partition>) -> Result<bool> {
         if slot.high_watermark()? < self.read_target
             && let Err(error) = slot.sync_to(self.read_target)
@@ -326,7 +334,7 @@ impl TimingWheel {
         Ok(())
     }
 
-    /// Performs the next step of clearing the slot of an hour that has ended.
+    /// Performs the next step of emptying `slot`, the schedule partition of an hour that has ended.
     fn end_hour(&mut self, schedule: &Schedule, slot: &Arc<Partition>, ending: EndingHour) -> Result<()> {
         let from = self.first_offset(slot)?;
         // Entries of this hour can only be unsent if the clock was set back.
@@ -340,14 +348,17 @@ impl TimingWheel {
                 return cleared;
             }
             // The slot's partition has failed. Later hours must not wait for its repair.
-            tracing::error!("cannot delete the records of a finished hour of the schedule; they stay on disk: {error}");
+            tracing::error!(
+                "cannot delete the already processed scheduled records of a past hour; they stay on disk: {error}"
+            );
             self.uncleared.push((slot.name().clone(), ending.end, PROCESSED_MARKER.to_owned()));
         }
         self.start_hour(ending.next);
         cleared.or_else(|_| self.commit(schedule))
     }
 
-    /// Syncs the moved entries. Until then they must not count as moved in their old slot.
+    /// Syncs the schedule partitions that records were copied to. Until the copies are durable, the originals must not
+    /// be recorded as moved.
     fn sync_moved(&mut self, schedule: &Schedule) -> Result<()> {
         let synced = schedule.topics.flusher().sync_thread.sync_to(&self.moved_to);
         synced.into_iter().collect::<Result<()>>()?;
@@ -355,7 +366,8 @@ impl TimingWheel {
         Ok(())
     }
 
-    /// Moves a bounded number of unsent entries to the slots of their hours, and commits.
+    /// Copies a bounded number of unsent records from `slot` to the schedule partitions for their due hours, and
+    /// commits the progress.
     fn move_unsent_entries(
         &mut self,
         schedule: &Schedule,
@@ -434,12 +446,14 @@ impl TimingWheel {
     }
 }
 
-/// Returns the end offset of the processed entries in a slot that could not be cleared when its hour ended, or 0.
+/// Returns the offset after the already processed records of the schedule partition `slot`, if they could not be
+/// deleted when their hour ended. Otherwise returns 0.
 pub(super) fn processed_end(schedule: &Schedule, slot: &Partition) -> Offset {
     let committed = schedule.coordinator.committed(GROUP, std::slice::from_ref(slot.name())).unwrap_or_default();
     let done = committed.into_iter().flatten().find(|committed| committed.metadata() == PROCESSED_MARKER);
     done.map_or(0, |done| done.offset())
 }
 
-/// The commit metadata that marks the offset as the end of a slot's processed entries.
+/// The offset commit metadata which means that all records of a schedule partition below the committed offset were
+/// processed.
 pub(super) const PROCESSED_MARKER: &str = "done";

@@ -44,7 +44,7 @@ impl FiniteCheckError {
 
 impl Display for FiniteCheckError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str("the check for non-finite floats stopped early")
+        f.write_str("the value could not be fully checked for NaN and infinite floats")
     }
 }
 

@@ -74,8 +74,9 @@ impl Formatter for ExactFloatFormatter<'_> {
             let read = str::from_utf8(shortest).ok().and_then(|text| text.parse::<f64>().ok());
             read.is_some_and(|read| read as f32 == value)
         };
-        // A number without an exponent and with up to 12 decimals never parses to the `f64` midway between two `f32`s:
-        // its distance from that midpoint is at least 1 / 5^12 of the 25th bit, and an `f64` has 28 more bits.
+        // Short numbers are safe from double rounding. It can only go wrong if the text parses to the `f64` exactly
+        // midway between two `f32`s. A number with no exponent and at most 12 decimals cannot: its distance from that
+        // midpoint is at least 1 / 5^12 of the 25th bit, and an `f64` has 28 more bits.
         if (len <= F32_SAFE_LEN && !shortest.contains(&b'e')) || round_trips() {
             return writer.write_all(shortest);
         }

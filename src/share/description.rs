@@ -290,7 +290,7 @@ mod tests {
     use crate::broker::Broker;
 
     #[test]
-    fn accessors_return_the_fields_with_the_old_names() {
+    fn description_accessors_return_the_corresponding_public_fields() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let description = SharePartitionDescription {

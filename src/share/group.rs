@@ -361,7 +361,8 @@ impl ShareGroup {
     ) -> Result<Vec<Arc<SharePartition>>> {
         let _adding = self.add_lock.lock();
         let reset_policy = self.rules().map_or(AutoOffsetReset::Earliest, |rules| rules.auto_offset_reset);
-        // Share-partitions left over from a failed subscription do not count.
+        // When checking whether the group already consumes the topic, ignore share-partitions that a failed
+        // subscription created.
         let consumes_topic = partitions.iter().any(|partition| {
             self.find(partition).is_some_and(|ensure_share_partitions| ensure_share_partitions.is_initialized())
         });
@@ -418,7 +419,8 @@ impl ShareGroup {
         self.has_poison_suspect.load(Ordering::Acquire)
     }
 
-    /// Reserves the group's single slot for a suspected poison record. Returns false if the slot is taken.
+    /// Claims the right to deliver a suspected poison record (one that may crash the process). A group delivers only
+    /// one at a time, so this returns false if another holds the claim.
     pub(super) fn try_claim_poison_slot(&self) -> bool {
         !self.has_poison_suspect.swap(true, Ordering::AcqRel)
     }

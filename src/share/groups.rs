@@ -183,7 +183,8 @@ impl ShareGroups {
         for partition in topic.partitions() {
             let len = match group.find(partition) {
                 Some(share) => share.backlog(),
-                // The group starts at the first record of a partition that was added.
+                // The group has no state for a newly added partition yet. It will start at the first record, so all
+                // records count.
                 None => self
                     .check_state(name, partition)
                     .and_then(|()| Ok(partition.high_watermark()? - partition.log_start()?)),

@@ -12,11 +12,12 @@ use super::groups::ShareGroups;
 use super::in_flight::Micros;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 
-/// The number of exempted crashes after which a record is delivered in isolation.
+/// A record is delivered in isolation, with all other groups paused, once this many of its deliveries were interrupted
+/// by crashes that could not be attributed to it.
 pub(super) const EXEMPTIONS_BEFORE_ISOLATION: i16 = 2;
 
-/// For the first isolated delivery of a record: the longest wait for other groups to finish their records, and the
-/// longest pause of those groups afterwards.
+/// The time limit when a suspected poison record is first delivered in isolation. It bounds both the wait for other
+/// groups to finish their acquired records, and how long those groups stay paused during the delivery.
 const FIRST_PAUSE: Micros = 10_000_000;
 
 /// Coordinates the isolated delivery of suspected poison records. A broker runs one such delivery at a time.
@@ -51,8 +52,9 @@ impl PoisonIsolation {
         pause.is_some_and(|pause| pause.owner != group.name)
     }
 
-    /// Pauses the other groups for a record with the given number of exempted crashes. Returns whether the record may
-    /// be delivered now, and when the pause ends.
+    /// Pauses all groups except `group`, so that `group` can deliver a suspected poison record in isolation.
+    /// `exemptions` is the number of crashes that did not count against the record. Returns whether the record may be
+    /// delivered now, and when the pause ends.
     ///
     /// The caller must not hold a state lock.
     pub(super) fn enter(&self, group: &ShareGroup, exemptions: i16, now: Micros) -> (bool, Micros) {
@@ -80,20 +82,22 @@ impl PoisonIsolation {
         (true, until)
     }
 
-    /// Ends the pause if `group` has delivered a record under it.
+    /// Lets the other groups resume, if `group` paused them and has delivered its suspected poison record.
     pub(super) fn leave(&self, group: &ShareGroup) {
         if self.pause.lock().take_if(|pause| pause.is_delivered && pause.owner == group.name).is_some() {
             self.request_wake();
         }
     }
 
-    /// Ends the pause of `group`, also if it is still waiting for the other groups.
+    /// Lets the other groups resume if `group` paused them, even if it has not delivered its suspected poison record
+    /// yet.
     pub(super) fn cancel(&self, group: &ShareGroup) {
         self.pause.lock().take_if(|pause| pause.owner == group.name);
         self.request_wake();
     }
 
-    /// Returns whether a group may be waiting for the records of the others.
+    /// Returns whether an isolated delivery may be in progress, in which case one group may be waiting for the other
+    /// groups to finish their acquired records.
     pub(super) fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Acquire)
     }
@@ -126,7 +130,9 @@ impl ShareGroups {
         }
         for share in affected.iter().flat_map(|group| group.share_partitions()) {
             if let Err(error) = share.exempt_interruptions() {
-                tracing::warn!("cannot record that a crash does not count against the jobs of a queue: {error}");
+                tracing::warn!(
+                    "cannot exempt the deliveries that a crash interrupted from the delivery count limit: {error}"
+                );
             }
         }
     }

@@ -16,8 +16,8 @@ pub(crate) struct ShareMember {
     pub(crate) group: Arc<ShareGroup>,
     pub(crate) number: u32,
     order: ShareTopicOrder,
-    /// Whether this member is a queue handle without known settings. Cleared by its first acquisition; a stale value
-    /// only repeats the configuration, which is harmless.
+    /// Whether this member belongs to a queue whose settings are not stored. The member's first acquisition applies
+    /// settings and clears the flag. Reading a stale `true` only applies them again, which is harmless.
     is_unconfigured: AtomicBool,
     subscription: Mutex<Arc<ResolvedSubscription>>,
     /// The index of the partition that the next acquisition tries first, for round-robin order.
@@ -28,8 +28,8 @@ pub(crate) struct ShareMember {
 #[derive(Debug, Default)]
 struct ResolvedSubscription {
     topics: Vec<Arc<str>>,
-    /// The version of the broker's topic list at the time of the subscription. `resolved_version` is the version at the
-    /// last resolution.
+    /// The change counter of the broker's topic list when the member subscribed. `resolved_version` is the counter when
+    /// the topics were last resolved to share-partitions.
     subscribed_version: u64,
     resolved_version: u64,
     /// The share-partitions in tiers of decreasing priority. Partitions within a tier are served round-robin.

@@ -20,14 +20,15 @@ use crate::sync::{Arc, AtomicU64, AtomicUsize, Mutex, Ordering};
 use crate::topic::Partition;
 use crate::types::Offset;
 
-/// On a full disk, the state is checked for pruning whenever this many bytes were appended.
+/// While the disk is full, the share state log is checked for pruning each time this many bytes have been appended.
 const PRUNE_CHECK_BYTES: u64 = 64 << 10;
 
-/// The superseded state that may remain on a full disk, in all partitions together. It is a small part of the default reserve.
+/// The bytes of superseded share state that may remain unpruned on a full disk, over all partitions. This is a small
+/// part of the default disk space reserve.
 const SUPERSEDED_BYTES_MAX: u64 = 128 << 10;
 
-/// A producer that reclaims space inspects at most this many unfinished ranges of a share-partition, because the
-/// partition's workers are blocked meanwhile.
+/// When a producer frees disk space, it inspects at most this many unfinished offset ranges of each share-partition,
+/// because the inspection blocks the partition's workers.
 const PRODUCER_RANGES_MAX: usize = 10_000;
 
 /// The locks and the progress of share group retention. `freeing` is locked before `pruning`, and both before any lock
@@ -57,8 +58,8 @@ impl Drop for BackupHold<'_> {
 }
 
 impl ShareContext {
-    /// Prunes the state on a full disk, before it uses up the reserve. Called after each write of state, with no lock
-    /// of a share-partition held.
+    /// Prunes the share state log if the disk is full, so that the log does not use up the disk space reserve. Called
+    /// after each state write, with no lock of a share-partition held.
     pub(super) fn after_write(&self) {
         if self.topics.reserve().is_disk_full()
             && let Some(groups) = self.state_log.owner()
@@ -119,8 +120,8 @@ impl ShareGroups {
         wake_all_waiters(&changed);
     }
 
-    /// Prunes the state if enough was appended since the last time. Other workers block here meanwhile, so that they
-    /// cannot use up the space that pruning needs.
+    /// Prunes the share state log if enough bytes were appended since the last pruning. Other workers block in this
+    /// function meanwhile, so that they cannot use up the disk space that pruning needs.
     fn prune_for_worker(&self) {
         let (topics, space) = (&self.context.topics, &self.retention);
         let is_due = || space.pruned_at.load(Ordering::Relaxed) + PRUNE_CHECK_BYTES <= topics.usage().appended();
@@ -144,8 +145,8 @@ impl ShareGroups {
         changed: &mut Vec<Arc<Partition>>,
     ) -> (u64, Result<()>) {
         let topics = &self.context.topics;
-        // The rewind counters are read first, so that they reveal a group that is added or reset after the groups are
-        // listed.
+        // Read each partition's rewind counter before listing the groups. The counter changes when a group is added or
+        // reset, so it reveals any such change that the list misses.
         let queues =
             topics.queue_partitions().into_iter().filter(|_| self.retention.backups.load(Ordering::Relaxed) == 0);
         let queues: Vec<_> = queues.filter_map(|queue| Some((queue.log().ok()?.share_rewinds(), queue))).collect();
@@ -172,7 +173,8 @@ impl ShareGroups {
 
     fn groups_by_topic(&self) -> GroupsByTopic {
         let mut groups_by_topic = GroupsByTopic::default();
-        // Lost state is read first, because a reset adds the share partition before it stops counting as lost.
+        // Read the list of states lost to corruption before the share-partitions. A reset adds the share-partition
+        // first and then removes it from that list, so in this order it appears in at least one of the two.
         let Some(lost) = self.context.state_log.lost() else { return groups_by_topic };
         for key in lost.into_keys() {
             groups_by_topic.groups.entry(key.topic_id).or_default().insert(key.group.into());
@@ -222,7 +224,8 @@ impl ShareGroups {
     /// Writes a snapshot of every state in a partition of the state topic, and deletes everything before the snapshots.
     fn prune_log(&self, partition: &Arc<Partition>) -> Result<()> {
         let (log, now) = (partition.log()?, self.context.clock.now());
-        // The share-partitions are listed after the roll, so that state which is added meanwhile is not deleted.
+        // List the share-partitions after rolling the segment, so that the state of one that is added meanwhile is not
+        // deleted.
         let end = log.roll_now().unwrap_or_else(|_| log.log_end());
         for share in self.shares_by_log().remove(&partition.name().partition()).unwrap_or_default() {
             let mut writer = share.writer.lock();
@@ -236,7 +239,7 @@ impl ShareGroups {
         log.delete_records(end, now).map(drop)
     }
 
-    /// Returns the share partitions by the number of the partition that stores their state.
+    /// Returns the share-partitions, grouped by the partition of `__share_group_state` that stores their state.
     fn shares_by_log(&self) -> BTreeMap<i32, Vec<Arc<SharePartition>>> {
         let mut by_log: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for share in self.all().iter().flat_map(|group| group.share_partitions_after_adds()) {
@@ -265,7 +268,7 @@ fn live_bytes(share: &SharePartition, urgency: ReclaimUrgency) -> u64 {
 struct GroupsByTopic {
     /// By topic id: the groups that have state for some partition of the topic, or have lost it.
     groups: HashMap<Uuid, BTreeSet<Arc<str>>>,
-    /// By topic id and partition number.
+    /// The share-partitions of all groups, by topic id and partition number.
     shares: HashMap<(Uuid, i32), Vec<Arc<SharePartition>>>,
 }
 

@@ -67,8 +67,8 @@ impl<T: OffsetRun> RunMap<T> {
         self.runs.get_mut(&first)
     }
 
-    /// Returns the runs that start from `first` to `last`. To include partly overlapping runs, [split](RunMap::split_at) at
-    /// both ends first.
+    /// Returns the runs (offset ranges) whose first offset lies between `first` and `last`, inclusive. To include
+    /// partly overlapping runs, [split](RunMap::split_at) at both ends first.
     pub(super) fn within(&self, first: Offset, last: Offset) -> impl Iterator<Item = (Offset, T)> + '_ {
         self.runs.range(first..=last).map(|(first, run)| (*first, run.clone()))
     }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn run_map_matches_per_offset_model() {
+    fn run_length_encoded_map_behaves_like_a_map_with_one_entry_per_offset() {
         const END: Offset = 40;
         let mut seed: u64 = 1;
         let mut below = |end: u64| {

@@ -51,7 +51,8 @@ impl AcknowledgedRanges {
             let Some(partition) = topics.partition(name).ok().filter(|found| found.topic_id() == *topic_id) else {
                 continue;
             };
-            // A commit fails while the partition is offline. The open that brings it back checks it.
+            // Skip an offline partition. The transaction cannot commit while it is offline, and the broker start that
+            // brings it back online checks it for lost records.
             let Ok(log) = partition.log() else { continue };
             match log.has_transaction_records(producer_id, offsets.clone()) {
                 Ok(true) => {}
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn header_round_trips_within_its_limit_and_rejects_malformed_bytes() {
+    fn acknowledged_ranges_header_round_trips_respects_size_limit_and_rejects_malformed_bytes() {
         let names: BTreeSet<_> = (0..3).map(|number| TopicPartition::new("t", number)).collect();
         let entry = |number| (TopicPartition::new("t", number), (Uuid::from_u128(7), 5..9));
         let ranges = AcknowledgedRanges([entry(0), entry(2)].into());

@@ -49,8 +49,9 @@ impl TransactionCoordinator {
         self.complete(&operation).inspect_err(|_| self.schedule_retry(&operation))
     }
 
-    /// Ends the transaction, if any, without its producer. A prepared transaction is completed as decided. An ongoing
-    /// one is aborted with a bumped epoch, and `former` is then the only older epoch that may reinitialize.
+    /// Ends the transaction, if any, without a request from its producer. A prepared transaction is completed as
+    /// decided. An ongoing one is aborted, and the producer epoch is bumped. `former` is then the only older producer
+    /// epoch that is still allowed to call `InitProducerId`.
     pub(super) fn force_end(
         &self,
         operation: &ExclusiveOperation<'_>,

@@ -104,8 +104,8 @@ impl TransactionCoordinator {
         if partitions.iter().all(|partition| guard.metadata.partitions.contains(partition)) {
             return Ok(());
         }
-        // A failed log cannot take a marker. The transaction could then never end, and the id could never start
-        // another.
+        // Reject a partition whose log has failed, because no transaction marker can be appended to it. The transaction
+        // could then never end, and its transactional id could never start another one.
         for partition in partitions.iter().filter_map(|name| self.topics.partition(name).ok()) {
             partition.log()?.check_failure()?;
         }
@@ -157,8 +157,8 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Aborts abandoned transactions, and records all acknowledgements of those that stay open. Closing the topics
-    /// syncs these records.
+    /// Aborts the transactions of producers that were dropped or closed. For transactions that stay open, appends state
+    /// records with all offsets acknowledged so far. These records are synced when the topics are closed.
     pub(crate) fn close(&self) {
         self.run(self.clock.instant());
         for entry in self.all_entries() {

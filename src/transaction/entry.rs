@@ -27,7 +27,8 @@ pub(super) struct TransactionEntryState {
     pub(super) metadata: TransactionMetadata,
     /// The deadline at which the coordinator ends the transaction itself. `None` if no transaction is open.
     pub(super) due: Option<Instant>,
-    /// The number of acknowledgements in `metadata` that are not yet in a state record.
+    /// The number of produce acknowledgements that `metadata` reflects but that have not been written to
+    /// `__transaction_state` yet.
     pub(super) unrecorded_acks: usize,
     /// The offset after the id's latest state record.
     last_record_end: Offset,
@@ -75,8 +76,8 @@ impl TransactionEntry {
     pub(super) fn check_producer(&self, state: &TransactionEntryState, producer: ProducerEpoch) -> Result<()> {
         let current = state.metadata.producer;
         let kind = if state.metadata.previous_producer == Some(producer) {
-            let reason =
-                "it was open for longer than transaction.timeout.ms, or its records may not have survived a restart";
+            let reason = "the transaction was open for longer than transaction.timeout.ms, or its records may not have \
+                 survived a restart";
             ErrorKind::TransactionAbortable { reason }
         } else if producer.id != current.id || state.metadata.state == TransactionState::Dead {
             ErrorKind::InvalidProducerIdMapping { transactional_id: self.id.clone() }

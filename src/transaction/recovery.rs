@@ -160,9 +160,11 @@ impl TransactionCoordinator {
     }
 }
 
-/// Adds each open transaction of a partition to the state of its transactional id. Two kinds are aborted here instead:
-/// those whose id has prepared a commit that does not include this partition, and, if the replayed state is complete,
-/// those that belong to no id.
+/// Finds the open transactions in the log of `partition`, and adds each one to the state of its transactional id.
+///
+/// A transaction is aborted here instead in two cases: if its transactional id has prepared a commit that does not
+/// include this partition, or if it belongs to no transactional id and `__transaction_state` was replayed completely
+/// (`is_state_complete`).
 fn recover_open_transactions(
     partition: &Arc<Partition>,
     by_producer: &HashMap<i64, &TransactionEntry>,

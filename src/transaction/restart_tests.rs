@@ -69,7 +69,7 @@ fn state(broker: &Broker) -> TransactionState {
 }
 
 #[test]
-fn transaction_survives_a_power_cut_at_every_operation_in_every_mode() {
+fn transaction_survives_a_power_cut_at_every_disk_operation_in_every_durability_mode() {
     for durability in [Durability::Os, Durability::Interval, Durability::Fsync] {
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
         let broker = open(&disk, dir.path());
@@ -121,7 +121,7 @@ fn transaction_timeout_keeps_running_across_restarts() {
 }
 
 #[test]
-fn corrupt_acknowledged_record_aborts_the_transaction() {
+fn corruption_of_an_acknowledged_record_aborts_the_open_transaction_on_restart() {
     let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
     let broker = open(&disk, dir.path());
     let producer = begin(&broker, Durability::Fsync);
@@ -137,7 +137,7 @@ fn corrupt_acknowledged_record_aborts_the_transaction() {
 }
 
 #[test]
-fn recreated_topic_does_not_abort_and_a_later_plain_commit_wins() {
+fn transaction_commits_after_topic_recreation_but_does_not_override_a_later_offset_commit() {
     let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
     let broker = open(&disk, dir.path());
     let producer = begin(&broker, Durability::Fsync);

@@ -17,8 +17,8 @@ use crate::types::{Durability, Offset};
 /// The partition count of the topic, as in Kafka. Each partition is created when it is first needed.
 const PARTITIONS: i32 = 50;
 
-/// The segment size of the topic. It is the minimum, because the active segment is never compacted and every open reads
-/// it.
+/// The segment size of `__transaction_state`. It is the smallest allowed size, because the active segment is never
+/// compacted and is read in full at every broker start.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// An upper bound on the bytes of a batch besides the id and the value, including the header that an abort can add.

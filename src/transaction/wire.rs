@@ -8,8 +8,9 @@ use crate::record::ProducerEpoch;
 use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
 
-/// A state record lists all partitions of its transaction. One is written per acknowledgement for up to this many partitions, and
-/// proportionally less often for more, which bounds the bytes per acknowledgement.
+/// Limits how often produce acknowledgements are written to the state log. Each state record lists all partitions of
+/// its transaction. With up to this many partitions, a record is written for every acknowledgement. With more, records
+/// are written proportionally less often, which bounds the bytes written per acknowledgement.
 const PARTITIONS_PER_ACK: usize = 32;
 
 impl TransactionCoordinator {
@@ -21,7 +22,7 @@ impl TransactionCoordinator {
         self.add_partitions(id, producer, partitions, true).map_err(|error| {
             match error.is_storage() && !error.is_retriable() {
                 true => Error::new(ErrorKind::TransactionAbortable {
-                    reason: "the log of one of its partitions has failed and rejects appends",
+                    reason: "the log of a partition in the transaction has failed and rejects appends",
                 })
                 .caused_by(error),
                 false => error,
@@ -34,7 +35,7 @@ impl TransactionCoordinator {
     pub(crate) fn acknowledge(&self, id: &str, producer: ProducerEpoch, partition: &Partition, end: Offset) {
         let (Ok(entry), Ok(log)) = (self.entry(id), partition.log()) else { return };
         let Ok(mut guard) = entry.lock_for(producer) else { return }; // the transaction is ending
-        // A late duplicate can belong to an earlier transaction.
+        // A delayed retry of a batch can belong to an earlier transaction. Ignore it in that case.
         let Some(start) = log.transaction_start(producer.id).filter(|start| *start < end) else { return };
         let Some(acknowledged) = &mut guard.metadata.acknowledged else { return };
         if acknowledged.extend(partition.name(), partition.topic_id(), start..end) {

@@ -55,7 +55,8 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         outcome.map(|()| producer)
     }
 
-    /// Passes the broker's schema store to both serializers, and returns the producer with the first error.
+    /// Creates the producer, and passes the broker's schema store to both serializers. Returns the producer, together
+    /// with the first error that a serializer reported.
     fn prepare(
         raw: Arc<RawProducer>,
         mut key: Box<dyn Serializer<K>>,

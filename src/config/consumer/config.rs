@@ -114,7 +114,7 @@ impl ConsumerConfig {
         let (foreign, expected) = match self.group_protocol {
             GroupProtocol::Classic => (
                 vec![("group.remote.assignor", self.group_remote_assignor.clone())],
-                "no value, because group.protocol is classic",
+                "this setting to be unset, because it does not apply with group.protocol=classic",
             ),
             GroupProtocol::Consumer => (
                 vec![
@@ -122,7 +122,7 @@ impl ConsumerConfig {
                     ("heartbeat.interval.ms", self.heartbeat_interval.to_text()),
                     ("session.timeout.ms", self.session_timeout.to_text()),
                 ],
-                "no value, because group.protocol is consumer",
+                "this setting to be unset, because it does not apply with group.protocol=consumer",
             ),
         };
         let share = [
@@ -130,7 +130,9 @@ impl ConsumerConfig {
             ("share.acquire.mode", self.share_acquire_mode.clone()),
         ];
         let foreign = foreign.into_iter().map(|(key, value)| (key, value, expected));
-        let share = share.into_iter().map(|(key, value)| (key, value, "no value, because it is for share consumers"));
+        let share = share
+            .into_iter()
+            .map(|(key, value)| (key, value, "this setting to be unset, because it applies only to share consumers"));
         for (key, value, expected) in foreign.chain(share) {
             if let Some(value) = value.filter(|value| !value.trim().is_empty()) {
                 return Err(invalid(key, &value, expected));

@@ -264,8 +264,8 @@ pub(super) const CONSUMER_CLIENT_KEYS: ClientKeys<ConsumerConfig> = ClientKeys {
     fields: CONSUMER_KEYS,
     no_effect: &["allow.auto.create.topics", "metadata.max.age.ms", "request.timeout.ms"],
     classes: &[
-        ("key.deserializer", "typed::Consumer::new takes a Deserializer of keys"),
-        ("value.deserializer", "typed::Consumer::new takes a Deserializer of values"),
+        ("key.deserializer", "pass the key deserializer to typed::Consumer::new instead"),
+        ("value.deserializer", "pass the value deserializer to typed::Consumer::new instead"),
         ("interceptor.classes", "ConsumerConfig::interceptor takes a ConsumerInterceptor"),
     ],
     others: |config| &mut config.others,

@@ -366,16 +366,20 @@ fn unknown_keys_are_reported_with_the_nearest_known_one() {
     let config = read(&table.map(|(unknown, _)| (unknown, "1"))).unwrap();
     let expected = table.map(|(key, nearest)| UnknownKey { key: key.to_owned(), nearest, client: "consumer" });
     assert_eq!(config.unknown_keys(), expected);
-    assert!(config.unknown_keys()[0].to_string().contains("auto.offset.rest is not a key of consumers"));
+    assert!(
+        config.unknown_keys()[0]
+            .to_string()
+            .contains("auto.offset.rest is not a known configuration key for consumers")
+    );
     let unlike = config.unknown_keys().last().unwrap().to_string();
-    let expected = "schema.registry.url is not a key of consumers and has no effect; ConsumerConfig::to_properties lists \
-         the valid keys";
+    let expected = "schema.registry.url is not a known configuration key for consumers and has no effect; \
+                    ConsumerConfig::to_properties lists the valid keys";
     assert_eq!(unlike, expected);
     assert_eq!(config.to_properties(), ConsumerConfig::new().to_properties());
 }
 
 #[test]
-fn network_keys_are_stored_without_effect() {
+fn network_settings_are_accepted_and_stored_but_have_no_effect() {
     let kept = [
         ("bootstrap.servers", "a:9092,b:9092"),
         ("receive.buffer.bytes", "65536"),
@@ -411,7 +415,7 @@ fn keys_without_effect_are_logged() {
         "INFO allow.auto.create.topics has no effect",
         "WARN key.deserializer names Java classes and is ignored; typed::Consumer::new",
         "WARN interceptor.classes names Java classes and is ignored; ",
-        "WARN max.pool.records is not a key of consumers; the nearest is max.poll.records",
+        "WARN max.pool.records is not a known configuration key for consumers; the nearest is max.poll.records",
     ];
     assert_eq!(lines.len(), expected.len(), "{lines:#?}");
     for (line, expected) in lines.iter().zip(expected) {

@@ -33,7 +33,7 @@ pub struct UnknownKey {
 
 impl fmt::Display for UnknownKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is not a key of {}s", self.key, self.client)?;
+        write!(f, "{} is not a known configuration key for {}s", self.key, self.client)?;
         match (self.nearest, self.client) {
             ("", "producer") => f.write_str(" and has no effect; ProducerConfig::to_properties lists the valid keys"),
             ("", _) => f.write_str(" and has no effect; ConsumerConfig::to_properties lists the valid keys"),
@@ -80,7 +80,7 @@ pub(in crate::config) struct ClientKeys<C: 'static> {
     pub(in crate::config) no_effect: &'static [&'static str],
     /// The keys that name Java classes, each with a hint about what to use instead.
     pub(in crate::config) classes: &'static [(&'static str, &'static str)],
-    /// Returns the part of `C` that stores the properties without a field.
+    /// Returns the part of the configuration struct `C` that stores the properties that have no field of their own.
     pub(in crate::config) others: fn(&mut C) -> &mut OtherProperties,
 }
 

@@ -3,7 +3,7 @@
 /// The number of characters of a name that are compared. No key is this long, so a longer name matches none.
 const LETTERS_MAX: usize = 200;
 
-/// One edit is allowed for each this many characters of the longer name.
+/// The typo tolerance: one edit is allowed per this many characters of the longer of the two compared names.
 const LETTERS_PER_EDIT: usize = 4;
 
 /// The maximum number of edits that still counts as a typo.
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn only_plausible_typos_match() {
+    fn similar_key_is_suggested_only_for_plausible_typos() {
         for same in ["group_id", "groupId", "group-id", "GROUP.ID", "id.group", "gruop.id"] {
             assert_eq!(typo_distance(same, "group.id"), Some(0), "{same}");
         }

@@ -33,7 +33,7 @@ pub(super) struct SettingKey<C: 'static> {
     pub(super) name: &'static str,
     /// The accepted values, as an error shows them after "expected".
     pub(super) range: &'static str,
-    /// The `expected` text of the error for an unknown key that looks like a typo of this one.
+    /// The "did you mean" hint for the error about an unknown key that looks like a typo of this key.
     pub(super) typo_hint: &'static str,
     /// Formats the value as text. Returns `None` if the key is not set.
     pub(super) get: fn(&C) -> Option<String>,

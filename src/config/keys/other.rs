@@ -10,14 +10,14 @@ use crate::config::broker::settings::BROKER_KEYS;
 use crate::config::keys::{self, I32_MAX};
 use crate::config::topic::settings::{TOPIC_KEYS, TopicConfig};
 
-/// The Kafka keys of a topic or a broker that have no field.
+/// The Kafka topic or broker settings that this engine recognizes but does not implement.
 pub(in crate::config) struct IgnoredKeys {
     rows: &'static [IgnoredKey],
-    /// Returns the `expected` text of the error for a key that is not in `rows` either.
+    /// Returns a hint for the error message about a completely unknown key.
     pub(in crate::config) unknown_key_hint: fn(&str) -> &'static str,
 }
 
-/// A Kafka key that is recognized but has no field.
+/// A Kafka setting that this engine recognizes but does not implement.
 pub(in crate::config) struct IgnoredKey {
     /// The key's name. A trailing `*` matches all keys with that prefix.
     name: &'static str,
@@ -39,7 +39,7 @@ impl IgnoredKeys {
 }
 
 const fn ignored_key(name: &'static str, expected: &'static str, accepts: fn(&str) -> bool) -> IgnoredKey {
-    IgnoredKey { name, expected, accepts, reason: "there is one broker, and it is in this process" }
+    IgnoredKey { name, expected, accepts, reason: "there is only one broker, which is embedded in this process" }
 }
 
 const fn no_effect(name: &'static str) -> IgnoredKey {
@@ -69,7 +69,7 @@ macro_rules! for_topics {
     };
 }
 
-/// The topic keys without a field, from Kafka's `TopicConfig`.
+/// The Kafka topic settings that this engine recognizes but does not implement.
 pub(in crate::config) const IGNORED_TOPIC_KEYS: IgnoredKeys = IgnoredKeys {
     rows: &[
         ignored_key("min.insync.replicas", NOT_REPLICATED, is_one),
@@ -88,7 +88,11 @@ pub(in crate::config) const IGNORED_TOPIC_KEYS: IgnoredKeys = IgnoredKeys {
         },
         no_effect("leader.replication.throttled.replicas"),
         no_effect("follower.replication.throttled.replicas"),
-        ignored_key("remote.storage.enable", "false, because all segments stay on this disk", is_false),
+        ignored_key(
+            "remote.storage.enable",
+            "this setting to be false, because tiered storage is not supported",
+            is_false,
+        ),
         ignored_key("remote.log.copy.disable", "true or false", is_bool),
         ignored_key("remote.log.delete.on.disable", "true or false", is_bool),
         ignored_key("local.retention.ms", "-2 to 9223372036854775807 milliseconds", |text| {
@@ -113,24 +117,28 @@ pub(in crate::config) const IGNORED_TOPIC_KEYS: IgnoredKeys = IgnoredKeys {
     },
 };
 
-/// The broker keys without a field.
+/// The Kafka broker settings that this engine recognizes but does not implement.
 pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
     rows: &[
-        // Decisions that belong to the embedding application.
+        // Settings for behaviour that the embedding application controls through the API instead.
         ignored_key(
             "auto.create.topics.enable",
-            "false, because topics are created only by Broker::create_topic",
+            "this setting to be false, because topics are created only by Broker::create_topic",
             is_false,
         ),
-        ignored_key("delete.topic.enable", "true, because Broker::delete_topic cannot be disabled", is_true),
+        ignored_key(
+            "delete.topic.enable",
+            "this setting to be true, because Broker::delete_topic cannot be disabled",
+            is_true,
+        ),
         ignored_key(
             "log.cleaner.enable",
-            "true; to compact only on request, set log.cleaner.backoff.ms=9223372036854775807",
+            "this setting to be true; to compact only on request, set log.cleaner.backoff.ms=9223372036854775807",
             is_true,
         ),
         ignored_key(
             "authorizer.class.name",
-            "no class, because in-process clients are not subject to authorization",
+            "this setting to be empty, because in-process clients are not subject to authorization",
             is_no_class,
         ),
         ignored_key("create.topic.policy.class.name", NO_POLICY, is_no_class),
@@ -138,11 +146,15 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
         no_effect_because("log.dir", DIRECTORY),
         no_effect_because("log.dirs", DIRECTORY),
         no_effect_because("num.partitions", "the partition count is an argument of Broker::create_topic"),
-        // Replication.
+        // Replication settings. Partitions have exactly one replica.
         ignored_key("default.replication.factor", NOT_REPLICATED, is_one),
         ignored_key("offsets.topic.replication.factor", NOT_REPLICATED, is_one),
         ignored_key("min.insync.replicas", NOT_REPLICATED, is_one),
-        ignored_key("remote.log.storage.system.enable", "false, because all segments stay on this disk", is_false),
+        ignored_key(
+            "remote.log.storage.system.enable",
+            "this setting to be false, because tiered storage is not supported",
+            is_false,
+        ),
         // Broker-wide topic defaults. Rolling segments earlier than requested is harmless.
         for_topics!("log.retention.ms", "604800000", "retention", |text| is_default("retention.ms", text)),
         for_topics!("log.retention.minutes", "10080", "retention", |text| is_integer_in_range(text, 10_080, 10_080)),
@@ -222,7 +234,7 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
         no_effect_because("log.message.downconversion.enable", KAFKA_INTERNALS), // Kafka removed this key and the next in version 4
         no_effect_because("log.message.format.version", KAFKA_INTERNALS),
         no_effect_because("offsets.commit.required.acks", KAFKA_INTERNALS),
-        // Networking and clusters.
+        // Network and cluster settings, which do not apply to an embedded broker.
         no_effect("advertised.*"),
         no_effect("allow.everyone.if.no.acl.found"),
         no_effect("alter.log.dirs.*"),
@@ -279,7 +291,10 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
         no_effect_because("add.partitions.to.txn.*", OWN_COORDINATOR),
         no_effect_because("transaction.*", OWN_COORDINATOR),
         no_effect_because("errors.deadletterqueue.*", "the application chooses the topics for its dead letters"),
-        no_effect_because("group.share.*", "each ShareConsumerConfig has the settings of its group"),
+        no_effect_because(
+            "group.share.*",
+            "share group settings are set for each group in ShareConsumerConfig, not on the broker",
+        ),
         no_effect_because("share.*", "the state of share groups is in this process and is not replicated"),
         no_effect_because("group.streams.*", "this version does not support Kafka Streams groups"),
     ],
@@ -292,10 +307,10 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
     },
 };
 
-const NOT_REPLICATED: &str = "1, because partitions are not replicated";
-const NO_POLICY: &str = "no class, because the application decides which topics it creates";
+const NOT_REPLICATED: &str = "this setting to be 1, because partitions are not replicated";
+const NO_POLICY: &str = "this setting to be empty, because topic policy classes are not supported";
 const DIRECTORY: &str = "the directory is an argument of Broker::open";
-const KAFKA_INTERNALS: &str = "it tunes Kafka internals that do not exist here";
+const KAFKA_INTERNALS: &str = "the setting tunes Kafka internals that this engine does not have";
 const OWN_COORDINATOR: &str = "the transaction coordinator is in this process and needs no tuning";
 
 /// Returns whether `text` is the default value of the topic key `key`.
@@ -371,7 +386,10 @@ mod tests {
             assert!(line.starts_with(&format!("INFO {key} has no effect: ")), "{line}");
         }
         let line = |key: &str| lines.iter().find(|line| line.contains(key)).unwrap().as_str();
-        assert_eq!(line("node.id"), "INFO node.id has no effect: there is one broker, and it is in this process");
+        assert_eq!(
+            line("node.id"),
+            "INFO node.id has no effect: there is only one broker, which is embedded in this process"
+        );
         assert_eq!(line("log.dirs"), "INFO log.dirs has no effect: the directory is an argument of Broker::open");
         assert!(line("log.retention.hours").ends_with("each topic has its own TopicConfig::retention"));
         let used = [("log.retention.check.interval.ms", "300000"), ("group.initial.rebalance.delay.ms", "0")];
@@ -386,20 +404,21 @@ mod tests {
         let rejected = all.filter_map(|property| BrokerConfig::from_properties([property]).err());
         let rejected: Vec<_> = rejected.map(|error| error.to_string()).collect();
         let expected = [
-            "auto.create.topics.enable cannot be true: expected false, because topics are created only by ",
+            "auto.create.topics.enable cannot be true: expected this setting to be false, because topics are ",
             "group.consumer.migration.policy cannot be bidirectional: expected disabled, because ",
-            "offsets.topic.replication.factor cannot be 3: expected 1, because partitions are not replicated",
+            "offsets.topic.replication.factor cannot be 3: expected this setting to be 1, because partitions are not \
+             replicated",
         ];
         assert_eq!(rejected.len(), expected.len(), "{rejected:#?}");
         assert!(rejected.iter().zip(expected).all(|(error, expected)| error.starts_with(expected)), "{rejected:#?}");
     }
 
     #[test]
-    fn harmless_kafka_topic_keys_are_accepted_and_logged() {
+    fn kafka_topic_keys_without_effect_are_accepted_and_logged() {
         let rows = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "False"), ("retention.ms", "5")];
         let config = TopicConfig::from_properties(rows).unwrap();
         assert_eq!(config, TopicConfig::new().retention(Some(std::time::Duration::from_millis(5))));
-        let expected = "has no effect: there is one broker, and it is in this process";
+        let expected = "has no effect: there is only one broker, which is embedded in this process";
         assert_eq!(
             capture_log(|| TopicConfig::from_properties(rows).map(drop)),
             [format!("INFO min.insync.replicas {expected}"), format!("INFO unclean.leader.election.enable {expected}")]
@@ -409,9 +428,10 @@ mod tests {
     #[test]
     fn unsupported_values_are_rejected_with_the_reason() {
         let topic = |key, value| TopicConfig::from_properties([(key, value)]).unwrap_err().to_string();
-        let expected = "min.insync.replicas cannot be 2: expected 1, because partitions are not replicated";
+        let expected =
+            "min.insync.replicas cannot be 2: expected this setting to be 1, because partitions are not replicated";
         assert_eq!(topic("min.insync.replicas", "2"), expected);
-        assert!(topic("remote.storage.enable", "true").contains("all segments stay on this disk"));
+        assert!(topic("remote.storage.enable", "true").contains("tiered storage is not supported"));
         assert!(topic("unclean.leader.election.enable", "").contains("expected true or false"));
         for (key, value, reason) in [
             (
@@ -430,7 +450,7 @@ mod tests {
             ("message.max.bytes", "10485760", "TopicConfig::max_message_bytes"),
             ("auto.create.topics.enable", "true", "Broker::create_topic"),
             ("default.replication.factor", "3", "partitions are not replicated"),
-            ("authorizer.class.name", "org.example.Authorizer", "no class"),
+            ("authorizer.class.name", "org.example.Authorizer", "to be empty"),
         ] {
             let error = BrokerConfig::from_properties([(key, value)]).unwrap_err().to_string();
             assert!(
@@ -457,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_cleanup_policy_parses_as_keep() {
+    fn empty_cleanup_policy_means_neither_delete_nor_compact() {
         let config = TopicConfig::from_properties([("cleanup.policy", " ")]).unwrap();
         assert_eq!(config, TopicConfig::new().cleanup_policy(CleanupPolicy::Keep));
         assert!(config.to_properties().contains(&("cleanup.policy", String::new())));

@@ -112,13 +112,13 @@ impl ProducerConfig {
         }
         let is_explicit = self.enable_idempotence == Some(true);
         if is_explicit && self.retries == 0 {
-            return Err(invalid("retries", "0", "1 or more, because enable.idempotence is true"));
+            return Err(invalid("retries", "0", "retries to be at least 1, because enable.idempotence is true"));
         }
         if is_explicit && self.acks != Acks::All {
             return Err(invalid("acks", self.acks.name(), "all, because enable.idempotence is true"));
         }
         if self.max_in_flight > IN_FLIGHT_MAX_WITH_IDEMPOTENCE {
-            let expected = "1 to 5, or enable.idempotence to be false";
+            let expected = "a value from 1 to 5 while idempotence is enabled; for more, set enable.idempotence=false";
             return Err(invalid("max.in.flight.requests.per.connection", &self.max_in_flight.to_string(), expected));
         }
         Ok(())
@@ -128,7 +128,7 @@ impl ProducerConfig {
         if self.two_phase_commit
             && let Some(time) = self.transaction_timeout
         {
-            let expected = "no value, because transaction.two.phase.commit.enable is true";
+            let expected = "this setting to be unset, because transaction.two.phase.commit.enable is true";
             return Err(invalid("transaction.timeout.ms", &whole_millis(time).to_string(), expected));
         }
         let Some(id) = &self.transactional_id else { return Ok(()) };
@@ -136,7 +136,7 @@ impl ProducerConfig {
             return Err(invalid(
                 "transactional.id",
                 id,
-                "no value, because idempotence is off and transactions require it",
+                "this setting to be unset, because idempotence is off and transactions require it",
             ));
         }
         if self.two_phase_commit {
@@ -166,7 +166,7 @@ const IN_FLIGHT_MAX_WITH_IDEMPOTENCE: usize = 5;
 /// The default of `delivery.timeout.ms`. It is raised if `linger.ms` and `request.timeout.ms` add up to more.
 const DELIVERY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2 * 60);
 
-/// The cap that Kafka's producer applies to these durations: `i32::MAX` milliseconds.
+/// The cap that Kafka's producer applies to durations such as `linger.ms`: `i32::MAX` milliseconds.
 const INT_MAX: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// Setters.

@@ -17,8 +17,8 @@ const PRODUCER_CLIENT_KEYS: ClientKeys<ProducerConfig> = ClientKeys {
         "partitioner.rack.aware",
     ],
     classes: &[
-        ("key.serializer", "typed::Producer::new takes a Serializer of keys"),
-        ("value.serializer", "typed::Producer::new takes a Serializer of values"),
+        ("key.serializer", "pass the key serializer to typed::Producer::new instead"),
+        ("value.serializer", "pass the value serializer to typed::Producer::new instead"),
         ("interceptor.classes", "ProducerConfig::interceptor takes a ProducerInterceptor"),
         (PARTITIONER_CLASS, "ProducerConfig::partitioner takes a Partitioner"),
     ],

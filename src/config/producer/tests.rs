@@ -340,14 +340,14 @@ fn unknown_keys_are_reported_with_the_nearest_known_one() {
     let config = read(&table.map(|(unknown, _)| (unknown, "1"))).unwrap();
     let expected = table.map(|(key, nearest)| UnknownKey { key: key.to_owned(), nearest, client: "producer" });
     assert_eq!(config.unknown_keys(), expected);
-    assert!(config.unknown_keys()[0].to_string().contains("batch.sise is not a key of producers"));
+    assert!(config.unknown_keys()[0].to_string().contains("batch.sise is not a known configuration key for producers"));
     assert_eq!(config.to_properties(), ProducerConfig::new().to_properties());
     assert!(ProducerConfig::new().unknown_keys().is_empty());
 }
 
 /// The keys are a sample of `ProducerConfig.configNames()` in Kafka 4.2.1 that have no field here.
 #[test]
-fn network_keys_are_stored_without_effect() {
+fn network_settings_are_accepted_and_stored_but_have_no_effect() {
     let kept = [
         ("bootstrap.servers", "a:9092,b:9092"),
         ("client.dns.lookup", "use_all_dns_ips"),
@@ -440,7 +440,7 @@ fn keys_without_effect_are_logged() {
         "INFO ssl.protocol has no effect",
         "WARN key.serializer names Java classes and is ignored; typed::Producer::new",
         "WARN interceptor.classes names Java classes and is ignored; ProducerConfig::interceptor",
-        "WARN lingr.ms is not a key of producers; the nearest is linger.ms",
+        "WARN lingr.ms is not a known configuration key for producers; the nearest is linger.ms",
     ];
     assert_eq!(lines.len(), expected.len(), "{lines:#?}");
     for (line, expected) in lines.iter().zip(expected) {
@@ -449,7 +449,7 @@ fn keys_without_effect_are_logged() {
 }
 
 #[test]
-fn overridden_defaults_are_logged() {
+fn defaults_adjusted_because_of_other_settings_are_logged() {
     assert_eq!(capture_log(|| ProducerConfig::new().check()), Vec::<String>::new());
     let off = capture_log(|| ProducerConfig::new().acks(Acks::Leader).check());
     assert_eq!(off, ["INFO enable.idempotence is switched off because acks is 1"]);

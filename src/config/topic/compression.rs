@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn topic_codec_overrides_producer_codec_unless_set_to_producer() {
+    fn topic_codec_overrides_producer_codec_unless_compression_type_is_producer() {
         for source in Compression::ALL {
             assert_eq!(TopicCompression::Producer.target(source), source);
             assert_eq!(TopicCompression::from(Compression::Lz4).target(source), Compression::Lz4);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn codec_missing_from_the_build_fails_only_check_codec() {
+    fn codec_missing_from_the_build_passes_general_validation_but_fails_codec_check() {
         for codec in Compression::ALL {
             let config = TopicConfig::new().compression_type(codec);
             config.check().unwrap();

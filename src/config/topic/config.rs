@@ -82,7 +82,7 @@ impl TopicConfig {
             return Err(Error::new(ErrorKind::InvalidConfig {
                 key: "flush.ms".to_owned(),
                 value: whole_millis(self.flush_interval).to_string(),
-                expected: "a bound in flush.ms or flush.messages, because durability is interval",
+                expected: "flush.ms or flush.messages to be set, because durability=interval needs a sync trigger",
             }));
         }
         Ok(())
@@ -182,8 +182,8 @@ mod tests {
         let error = unbounded.check().unwrap_err();
         assert_eq!(
             error.to_string(),
-            "flush.ms cannot be 9223372036854775807: expected a bound in flush.ms or flush.messages, because \
-             durability is interval"
+            "flush.ms cannot be 9223372036854775807: expected flush.ms or flush.messages to be set, because \
+             durability=interval needs a sync trigger"
         );
         unbounded.clone().flush_messages(1).check().unwrap();
         unbounded.clone().flush_interval(Duration::from_secs(3600)).check().unwrap();

@@ -82,8 +82,8 @@ impl ClusterConsumer {
         self.commit_and_wait(offsets, self.config.get_default_api_timeout(), true)
     }
 
-    /// Commits and waits for the result. A wake-up interrupts the wait only if the application requested the commit.
-    /// Otherwise it is left for the application's next call.
+    /// Commits `offsets` and waits for the result. With `is_interruptible` (commits that the application requested), a
+    /// consumer wake-up ends the wait. Otherwise the wake-up stays pending for the application's next call.
     pub(super) fn commit_and_wait(
         &mut self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
@@ -195,8 +195,8 @@ impl ClusterConsumer {
         waits
     }
 
-    /// Waits up to `time` for in-flight commits, then starts a new generation. That fails the commits that are still
-    /// unsent, because their partitions may now belong to another member.
+    /// Waits up to `time` for in-flight commits, then increments the consumer's assignment generation. Commits that are
+    /// still unsent then fail, because their partitions may now belong to another member.
     pub(super) fn end_generation(&mut self, time: Duration) {
         if let Some(last) = &self.last_commit {
             last.wait_until(Some(now() + time)); // commits complete in order

@@ -80,9 +80,11 @@ impl ClusterConsumer {
         Ok(())
     }
 
-    /// Restarts all fetches at their positions, so that the error repeats until the application seeks past the
-    /// unreadable batch or pauses its partition. Returns an error with the batch's partition and offset, or `unlocated`
-    /// if the batch is not found again.
+    /// Handles a batch that cannot be read by restarting every partition's fetch at its current position. The error
+    /// therefore repeats until the application seeks past the batch or pauses its partition.
+    ///
+    /// Returns an error that names the batch's partition and offset, or the original error `unlocated` if the batch
+    /// cannot be found.
     pub(super) fn rewind_to_unreadable(&mut self, unlocated: Error) -> Error {
         for state in self.partitions.values_mut() {
             state.is_fetching = false;

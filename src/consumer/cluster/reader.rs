@@ -38,7 +38,8 @@ pub(crate) trait ConsumerTransport: Send + Sync {
     /// Pauses or resumes partitions.
     fn pause(&self, partitions: &[TopicPartition], pauses: bool) -> Result<()>;
 
-    /// Takes the next record or event without blocking. A record is passed to the closure.
+    /// Takes the next record or event from the client library without blocking. A record is passed to the `record`
+    /// callback instead of being returned.
     fn take(&self, record: &mut dyn FnMut(ReceivedRecord<'_>)) -> ClientEvent;
 
     /// Returns the client library's current group metadata.
@@ -115,7 +116,8 @@ pub(crate) enum ClientEvent {
     Released(Vec<TopicPartition>),
     /// A partition's fetch position is out of range.
     OutOfRange,
-    /// The next batch of an unidentified partition cannot be read. The client library may have skipped it.
+    /// A batch cannot be read, and the client library does not say in which partition. The library may have skipped the
+    /// batch.
     Unreadable(Error),
     Failed(Error),
     /// A fatal error. The client library cannot be used any more.

@@ -26,7 +26,8 @@ impl ConsumerCallbacks {
         self.listener.take()
     }
 
-    /// Returns the re-entrancy flag that [`NotifyApplication`](crate::consumer::notify::NotifyApplication) maintains.
+    /// Returns the flag that is set while a rebalance listener or commit callback is running, which detects re-entrant
+    /// calls.
     pub(super) fn is_in_callback(&mut self) -> &mut bool {
         &mut self.is_in_callback
     }

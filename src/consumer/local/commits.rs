@@ -41,9 +41,11 @@ impl CommitState {
         }
     }
 
-    /// Returns the current positions as offsets to commit. For a group member, deleted topics are left out, so that
-    /// they cannot fail the commit while the group has yet to revoke them. A recreated topic stays in, so that commits
-    /// report it until the next poll.
+    /// Returns the current positions as offsets to commit.
+    ///
+    /// For a group member, partitions of deleted topics are omitted, so that they cannot fail the commit before the
+    /// group revokes them. Partitions of a recreated topic are included, so that commits report an error for them until
+    /// the next poll.
     pub(super) fn consumed(
         &self,
         context: &ConsumerContext,
@@ -97,7 +99,8 @@ impl CommitState {
         self.is_closing.load(Ordering::Acquire)
     }
 
-    /// Logs the failures of commits that callbacks made during the close, which can no longer be reported otherwise.
+    /// Logs the failures of commits that callbacks started while the consumer was closing. No later call could return
+    /// these errors.
     pub(super) fn close(&mut self) {
         for commit in self.sent.take_all() {
             if let Some(Err(error)) = commit.try_get() {
@@ -109,8 +112,8 @@ impl CommitState {
 
 /// Automatic commits.
 impl CommitState {
-    /// Returns whether an automatic commit should be attempted. After the broker has closed it would fail, so it is
-    /// attempted only if there is uncommitted progress to report as an error.
+    /// Returns whether an automatic commit should be attempted. Once the broker is closed, every commit fails, so one
+    /// is attempted only if positions are uncommitted and the application should see that error.
     pub(super) fn should_auto_commit(&self, context: &ConsumerContext) -> bool {
         self.auto.interval().is_some() && (self.auto.has_moved() || context.engine().check_open().is_ok())
     }

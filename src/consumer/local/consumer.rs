@@ -264,8 +264,8 @@ impl Drop for LocalConsumer {
     /// forked child process, it does nothing.
     fn drop(&mut self) {
         if self.context.engine().check_process().is_err() {
-            // Leak the member, the watch and the interceptors. They belong to the parent process, and dropping them
-            // would act on its behalf.
+            // In a forked child, leak the group membership, the wake-up registrations and the interceptors. They belong
+            // to the parent process, and their destructors would act on its behalf.
             self.membership.leak();
             std::mem::forget(self.waiting.take_watch());
             self.callbacks.abandon();

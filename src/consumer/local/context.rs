@@ -22,7 +22,8 @@ impl ConsumerContext {
         ConsumerContext { engine, config, number }
     }
 
-    /// Returns a context for the inert consumer that stands in while the real one is lent to an application callback.
+    /// Returns a context for a placeholder consumer, which temporarily replaces the real consumer while that is moved
+    /// into an application callback.
     pub(super) fn placeholder(&self) -> Self {
         let config = ConsumerConfig::new().enable_auto_commit(false);
         ConsumerContext { engine: Arc::clone(&self.engine), config, number: self.number }

@@ -25,7 +25,8 @@ pub(super) struct FetchCollector {
 
 /// The result of a fetch that found too little data to return.
 pub(super) struct InsufficientFetch {
-    /// The data found per partition. It excludes parked partitions, which wake the consumer themselves.
+    /// The data found per partition. Idle partitions that were parked are not listed, because they have their own
+    /// wake-up registrations.
     pub(super) found: FetchResults,
     /// The number of additional bytes to wait for.
     pub(super) missing: usize,
@@ -151,7 +152,7 @@ impl FetchCollector {
     }
 }
 
-/// The deferred error.
+/// Methods for the fetch error that is stored for a later poll to return.
 impl FetchCollector {
     /// Stores an error for the next poll. Seeking in the affected partition discards it. Only the first error is
     /// stored, because the others will occur again.
@@ -173,8 +174,8 @@ impl FetchCollector {
         })
     }
 
-    /// Discards a deferred error of partitions that were repositioned, because it refers to the old position. If it
-    /// still applies, it occurs again.
+    /// Discards the stored fetch error if it concerns `partitions`, whose positions a seek has just changed. If the
+    /// error also applies to the new position, the next fetch raises it again.
     pub(super) fn on_seek(&mut self, partitions: &[TopicPartition]) {
         self.deferred_error
             .take_if(|error| affected_partitions(error).iter().any(|partition| partitions.contains(partition)));

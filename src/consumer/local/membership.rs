@@ -165,8 +165,8 @@ impl Membership {
         }
     }
 
-    /// Ends the membership. If `stays` is set, the member does not leave, and keeps its partitions until its session
-    /// expires.
+    /// Ends the membership on the consumer's side. If `stays` is set, the member is not removed from the group, which
+    /// keeps its partitions assigned to it until its session expires.
     pub(super) fn leave(&mut self, stays: bool, counters: &mut GroupCounters) {
         let Some(member) = self.member() else { return };
         counters.leave(member.heartbeats().0);
@@ -176,7 +176,7 @@ impl Membership {
         self.protocol = None; // dropping the member leaves the group
     }
 
-    /// Leaks the member, so that the group is not notified.
+    /// Leaks the member without running its destructor, so that it does not leave the group.
     pub(super) fn leak(&mut self) {
         std::mem::forget(self.protocol.take());
     }

@@ -42,7 +42,7 @@ pub(super) struct Positions {
     paused: Vec<Arc<Partition>>,
 }
 
-/// The assignment.
+/// Methods that read and change the set of assigned partitions.
 impl Positions {
     /// Creates an empty assignment.
     pub(super) fn new(config: &ConsumerConfig) -> Self {
@@ -124,7 +124,7 @@ impl Positions {
     }
 }
 
-/// Positions.
+/// Methods that read and change the fetch positions.
 impl Positions {
     /// Sets the position of these partitions.
     pub(super) fn move_to(&mut self, topics: &Topics, partitions: &[TopicPartition], to: Position) -> Result<()> {

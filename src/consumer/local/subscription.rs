@@ -19,9 +19,10 @@ pub(super) struct Subscription {
     topics: Vec<Arc<str>>,
     /// When each topic or pattern was first subscribed to.
     start_times: SubscriptionStartTimes,
-    /// Whether `start_times` has been merged with the group's.
+    /// Whether `start_times` has been merged with the times at which other members of the group subscribed.
     is_merged_with_group: bool,
-    /// The version of the broker's topic list at the last refresh, or `None` if there was none.
+    /// The change counter of the broker's topic list when the subscription was last refreshed, or `None` if it never
+    /// was.
     checked_version: Option<u64>,
 }
 
@@ -85,12 +86,14 @@ impl Subscription {
         self.checked_version != Some(version)
     }
 
-    /// Records a refresh at this version of the broker's topic list. Returns whether the version has changed.
+    /// Stores `version`, the current change counter of the broker's topic list. Returns whether topics have changed
+    /// since the last call.
     pub(super) fn update_version(&mut self, version: u64) -> bool {
         self.checked_version.replace(version) != Some(version)
     }
 
-    /// Merges this member's subscription start times with the group's, once per subscription.
+    /// Merges the times at which this member subscribed to its topics with those of its group, keeping the earliest.
+    /// Runs only once per subscription.
     pub(super) fn merge_start_times(&mut self, context: &ConsumerContext) {
         if !std::mem::replace(&mut self.is_merged_with_group, true) {
             context.engine().coordinator.merge_subscriptions(context.group_name(), self.start_times.entries_mut());

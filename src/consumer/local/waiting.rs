@@ -36,18 +36,19 @@ impl PollWaitState {
         &self.waiter
     }
 
-    /// Resets the state for a new poll, which counts as blocking until a task polls it.
+    /// Resets the state for a new poll. The poll is treated as a blocking one until an async task drives it.
     pub(super) fn reset(&mut self) {
         (self.is_async, self.prepared) = (false, None);
     }
 
-    /// Drops the current watch. Call it when the conditions to wait for change, or a task would keep waiting for the
-    /// old ones.
+    /// Drops the current wake-up registrations. Call this when the conditions to wait for change; otherwise an async
+    /// poll would keep waiting for the old conditions.
     pub(super) fn clear_watch(&mut self) {
         self.watch = None;
     }
 
-    /// Removes and returns the current watch, for a caller that must not drop it.
+    /// Removes and returns the current wake-up registrations without unregistering them, so that the caller can leak
+    /// them.
     pub(super) fn take_watch(&mut self) -> Option<PollWatch> {
         self.watch.take()
     }
@@ -57,7 +58,7 @@ impl PollWaitState {
         self.watch.is_some()
     }
 
-    /// Installs `watch` as the current watch.
+    /// Stores the wake-up registrations that the current poll waits on.
     pub(super) fn set_watch(&mut self, watch: PollWatch) {
         self.watch = Some(watch);
     }

@@ -44,8 +44,8 @@ impl ClassicGroup {
     ) -> GroupEffects {
         let mut effects = GroupEffects::default();
         match (self.state(), outcome) {
-            // The group became empty, and no request is waiting. If the append failed, a restart restores members whose
-            // sessions then expire.
+            // The record marks the group as empty, and no request waits for it. A failed append is harmless: a restart
+            // would restore the old members, and their sessions would then expire.
             (ClassicState::PreparingRebalance, _) => self.apply(record, now),
             (ClassicState::CompletingRebalance, Ok(())) => {
                 self.apply(record, now);

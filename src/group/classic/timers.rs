@@ -38,9 +38,11 @@ impl ClassicGroup {
         self.next_deadline
     }
 
-    /// Returns the ids of the members to remove. `is_due` means that the current phase has timed out. Then members that
-    /// have not synced are included, and members that are waiting in a join are excluded, because they are about to get
-    /// their response.
+    /// Returns the ids of the members to remove because of a timeout.
+    ///
+    /// `is_due` means that the current rebalance phase has timed out. In that case, members that have not sent
+    /// `SyncGroup` are removed too, and members with a waiting `JoinGroup` request are kept, because they are about to
+    /// get their response.
     fn expired_members(&self, is_due: bool, now: Instant) -> Vec<String> {
         let expired_members = self.members.iter().filter(|member| {
             let is_session_expired = member.deadline().is_some_and(|deadline| deadline <= now);

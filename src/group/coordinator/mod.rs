@@ -208,8 +208,8 @@ impl GroupCoordinator {
     pub(super) fn expire_members(&self, now: Instant) {
         let due = self.state.lock().machine.due_groups(now);
         for group in due {
-            // The previous group may have waited long for the disk. Send the overdue heartbeats first, so that the
-            // delay expires no member of this group.
+            // Processing the previous group may have blocked on the disk for a long time. Send the overdue heartbeats
+            // of in-process members first, so that this delay does not expire their sessions.
             let instant = self.clock.instant();
             self.check_local_members(instant);
             self.handle_event(&group, |machine, now| ((), machine.expire(&group, EventTime { instant, ..now })));
@@ -476,8 +476,8 @@ impl GroupCoordinator {
         let end = offsets.last().map_or(Offset::MIN, |last| last + 1);
         let may_be_in_log = outcome.is_err() && !had_failed && has_failed(); // a log that had already failed writes nothing
         let CoordinatorState { machine, pending_commits, .. } = state;
-        // Records whose append failed may still be in the log. `Offset::MAX` keeps them queued forever, after all
-        // others.
+        // Records whose append failed may still be in the log. Queue them with `Offset::MAX` as their offset, so that
+        // they sort after all other records and never count as durable.
         let offsets =
             offsets.into_iter().chain(may_be_in_log.then(|| std::iter::repeat(Offset::MAX)).into_iter().flatten());
         pending_commits.push(partition, offsets.zip(records), machine, self.now());

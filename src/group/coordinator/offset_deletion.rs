@@ -12,9 +12,10 @@ use crate::types::Timestamp;
 impl GroupCoordinator {
     /// Deletes all committed offsets of a deleted topic. Durable on return.
     ///
-    /// Groups whose records could not be replayed keep their offsets, because those are unknown. If a failed commit may
-    /// be in the log and no tombstone can be appended after it, this fails, and the next open reads whatever the log
-    /// has.
+    /// If the records of a group could not be replayed at startup, its offsets are unknown and are not deleted.
+    ///
+    /// A commit whose append failed may still be in the log. If no tombstone can be appended after such a commit, this
+    /// function fails, and the next open loads whatever the log contains.
     ///
     /// Follows Kafka's `GroupCoordinator.onPartitionsDeleted`.
     pub(crate) fn delete_topic_offsets(&self, topic: &str) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Offset commits of the engine's own readers.
+//! Offset commits of the engine's internal readers, such as the scheduler and the mirror.
 
 use super::GroupCoordinator;
 use crate::error::Result;

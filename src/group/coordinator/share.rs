@@ -64,8 +64,9 @@ impl Group {
         }
     }
 
-    /// Turns a share group into a simple group, when a consumer group's record follows it in the log. Versions without
-    /// share groups let consumers use the name of a share group that Kafka had created.
+    /// Discards the share group state during replay, when a consumer group record with the same group name follows it
+    /// in the log. This can happen because older releases of this engine, which had no share groups, let consumers use
+    /// the name of a share group that Kafka had created.
     pub(in crate::group) fn discard_share_group(&mut self) {
         if let GroupKind::Share(_) = self.kind {
             self.kind = GroupKind::Simple;

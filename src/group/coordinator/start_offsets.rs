@@ -19,15 +19,15 @@ use crate::topic::{Partition, Topic, is_internal};
 use crate::types::{Timestamp, TopicPartition};
 
 impl GroupCoordinator {
-    /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern, with the topics
-    /// version since which the member has subscribed to it. On return, each entry has the earliest such version in the
-    /// group.
+    /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern, paired with the
+    /// time of subscribing, measured by the change counter of the broker's topic list. On return, each entry has the
+    /// earliest time at which any member of the group subscribed to it.
     pub(crate) fn merge_subscriptions(&self, group: &str, subscriptions: &mut [(Arc<str>, u64)]) {
         let since = subscriptions.iter().map(|(_, since)| *since).min();
         self.state().machine.merge_subscriptions(group, subscriptions);
         if since.is_some_and(|since| since < self.topics.version()) {
-            // Partitions created since that version were missed, because the coordinator did not know of the
-            // subscription yet.
+            // Partitions that were created after the member subscribed, but before the coordinator learned of the
+            // subscription, have no start offset committed yet.
             let is_new = |topic: &&Arc<Topic>| {
                 let last = topic.partitions().last().map(|last| last.created_in_version());
                 since < last && !is_internal(topic.name())
@@ -36,8 +36,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// Commits a start placeholder in each partition of `topic` that was created after a group subscribed to it.
-    /// Durable on return. A failure is only logged: the subscription is still known in memory until the broker closes.
+    /// Commits offset 0, as a start placeholder, for each partition of `topic` that was created after a group
+    /// subscribed to the topic. Durable on return. A failure is only logged, because the subscription is still known in
+    /// memory until the broker closes.
     pub(crate) fn commit_start_offsets(&self, topic: &Topic) {
         let (subscriptions, groups) = {
             let state = self.state();
@@ -56,8 +57,8 @@ impl GroupCoordinator {
 }
 
 impl CoordinatorState {
-    /// Returns the start placeholders for `group`: one for each partition of `topic` that has no commit and was created
-    /// after the group subscribed to one of `subscriptions`.
+    /// Returns records that commit offset 0 as a start placeholder for `group`: one for each partition of `topic` that
+    /// has no commit and was created after the group subscribed to one of `subscriptions`.
     fn start_offset_records(
         &self,
         group: &str,

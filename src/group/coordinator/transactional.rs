@@ -32,8 +32,9 @@ impl GroupCoordinator {
         self.log.partition(group)
     }
 
-    /// Appends offsets to the group's `partition`, which is in the producer's transaction. Returns the offset after them, or `None`
-    /// if there was nothing to append. They are not synced.
+    /// Appends the offsets of `commit` to `partition`, the group's partition of `__consumer_offsets`, which must be
+    /// part of the producer's transaction. Returns the log offset after the appended records, or `None` if there was
+    /// nothing to append. The records are not synced.
     pub(crate) fn commit_in_transaction(
         &self,
         producer: ProducerEpoch,
@@ -60,8 +61,9 @@ impl GroupCoordinator {
         outcome.map(|()| appended.last().map(|last| last + 1)).map_err(GroupError::Unwritten)
     }
 
-    /// Lowers offsets in resumed transactions that point past `log_end`, like committed offsets. Otherwise the group would skip the
-    /// records that replace the lost ones. Durable when it returns. Returns the number of offsets that were lowered.
+    /// Lowers each pending offset commit that points past `log_end` to the log end, in the transactions that continue
+    /// after a restart. Otherwise the group would skip the records that replace the lost ones. Durable when it returns.
+    /// Returns the number of offsets that were lowered.
     pub(in crate::group) fn clamp_pending(&self, log_end: impl Fn(&TopicPartition) -> Option<Offset>) -> Result<usize> {
         let pending: Vec<_> = self.state().pending_commits.transactional.records().cloned().collect();
         let mut count = 0;

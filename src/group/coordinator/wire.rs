@@ -53,7 +53,8 @@ impl GroupCoordinator {
         waiter: &Arc<Waiter>,
     ) -> Result<Arc<PendingResponse>, GroupError> {
         let pending_response = self.sync(group, PendingResponse::new(waiter, None), request);
-        // A request that arrives just after the leader's gets its response before the record is durable, so wait.
+        // A follower's `SyncGroup` request that arrives just after the leader's gets its response before the assignment
+        // is durable, so wait for durability here.
         self.wait_until_durable(group).map(|()| pending_response)
     }
 

@@ -21,7 +21,7 @@ pub(super) struct GroupDraft<'g> {
     records: Vec<CoordinatorRecord>,
 }
 
-/// The inputs of a draft other than the group's own state.
+/// The inputs for computing a tentative change to a group, other than the group's own state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DraftContext<'g> {
     pub(super) config: &'g ModernConfig,
@@ -50,21 +50,22 @@ impl<'g> GroupDraft<'g> {
         self.records.push(CoordinatorRecord::ConsumerGroup { group: self.name.to_owned(), record });
     }
 
-    /// Returns whether the group has already been checked against the current version of the topics.
+    /// Returns whether the group has already been checked for changes to its subscribed topics since the broker's topic
+    /// list last changed.
     pub(super) fn is_topics_version_current(&self) -> bool {
         self.topics_version == Some(self.context.topics.version())
     }
 
-    /// Marks the group as checked against the current version of the topics, unless the draft has records. In that case
-    /// the check holds only for the draft, and must be repeated because the records may fail to be written.
+    /// Records that the group is up to date with the broker's current topic list, but only if this draft has produced
+    /// no records. If it has, the topics must be checked again later, because writing those records may fail.
     pub(super) fn mark_topics_checked(&mut self) {
         if self.records.is_empty() {
             self.topics_version = Some(self.context.topics.version());
         }
     }
 
-    /// Returns the records in the order in which they must be applied, and the topics version that the group has been
-    /// checked against.
+    /// Returns the records in the order in which they must be applied, and the change counter of the broker's topic
+    /// list that the group is known to be up to date with.
     pub(super) fn finish(self) -> (Vec<CoordinatorRecord>, Option<u64>) {
         (self.records, self.topics_version)
     }

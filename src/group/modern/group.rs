@@ -32,8 +32,8 @@ pub(crate) struct ModernGroup {
     timers: SessionTimers,
     /// The time of the latest group epoch record. For an empty group, this is when the last member left.
     epoch_timestamp: Option<Timestamp>,
-    /// The topics version that the group has been checked against. A newer version, or `None` after a restart, triggers
-    /// another check.
+    /// The change counter of the broker's topic list when the group was last checked for changes to its subscribed
+    /// topics. A higher counter, or `None` after a restart, triggers another check.
     topics_version: Option<u64>,
     /// A lower bound on the earliest timer deadline.
     next_deadline: Option<Instant>,
@@ -165,8 +165,8 @@ impl ModernGroup {
         self.next_deadline
     }
 
-    /// Returns the deadline of each member with its id, and with `None` the time at which a pending target assignment
-    /// may be computed.
+    /// Returns all timer deadlines of the group. A member's deadline is paired with its member id. The earliest time at
+    /// which a pending target assignment may be computed is paired with `None`.
     pub(super) fn deadlines(&self, now: EventTime) -> impl Iterator<Item = (Option<&str>, Instant)> {
         let members = self.timers.deadlines(&self.records, self.config.session_timeout);
         let wait = self.records.time_until_next_assignment(self.config.assignment_interval, now.timestamp);

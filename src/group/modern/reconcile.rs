@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_target_can_reassign_a_revoked_partition() {
+    fn partition_being_revoked_returns_to_the_member_if_a_newer_target_assignment_includes_it() {
         let revoking = towards(&[2]).next(&member()).unwrap();
         let gone = set(&[2]);
         let newer = Reconciliation { target_epoch: 12, owned: Some(&gone), ..towards(&[1, 2]) };
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn unsubscribed_topics_are_revoked_without_a_new_target() {
+    fn unsubscribed_topics_are_revoked_without_waiting_for_a_new_target_assignment() {
         let at_target = Reconciliation { target_epoch: 10, topics: BTreeSet::from([OTHER_TOPIC]), ..towards(&[]) };
         assert_eq!(at_target.next(&member()).unwrap(), member());
         let changed = Reconciliation { has_subscription_changed: true, ..at_target };

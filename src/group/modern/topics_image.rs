@@ -26,12 +26,12 @@ pub(crate) struct TopicImage {
     pub(crate) partition_count: i32,
 }
 
-/// A live view of the broker's topics. A concurrent change may or may not be visible, but the next view then has a
-/// newer version.
+/// A live view of the broker's topics. A concurrent topic change may or may not be visible in this view, but the next
+/// view will have a higher change counter, so the change is not missed.
 #[derive(Debug)]
 pub(crate) struct BrokerTopics<'t> {
     topics: &'t Topics,
-    /// The topics version, read before any topic is looked up.
+    /// The change counter of the broker's topic list, read before any topic is looked up.
     version: u64,
 }
 

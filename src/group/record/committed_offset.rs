@@ -15,8 +15,8 @@ pub(crate) struct CommittedOffset {
     /// The time of the commit, from which its retention counts. It is renewed when the offset is clamped to the log
     /// end, and after a jump of the wall clock.
     pub(crate) commit_timestamp: Timestamp,
-    /// The time at which the offset expires, overriding the retention setting. Only very old clients and the engine's
-    /// own readers set it.
+    /// The time at which the offset expires, overriding the retention setting. It is set only by very old Kafka
+    /// clients, and by internal groups such as the scheduler's.
     pub(crate) expire_timestamp: Option<Timestamp>,
     /// The topic id. On disk, all zeros means none.
     pub(crate) topic_id: Option<[u8; 16]>,

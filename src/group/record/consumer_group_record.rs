@@ -49,7 +49,7 @@ pub(crate) struct TargetEpoch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResolvedPattern {
     pub(crate) topics: BTreeSet<String>,
-    /// The topics version that the pattern was matched against.
+    /// The change counter of the broker's topic list when the pattern was matched.
     pub(crate) version: i64,
     /// The time of the match.
     pub(crate) timestamp: Timestamp,
@@ -256,8 +256,8 @@ const PATTERN: i16 = 16;
 /// All these record types have only version 0.
 const VERSIONS: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
 
-/// An upper bound on the encoded size of one partition with its epoch, which is reached if it is the only one of its
-/// topic.
+/// An upper bound on the encoded size of one assigned partition and its assignment epoch, in bytes. The worst case is a
+/// topic with only one assigned partition.
 const PARTITION_LEN_MAX: usize = 40;
 
 /// The tag of the metadata hash (KIP-1101), and of the target assignment's timestamp (KIP-1263).

@@ -47,8 +47,8 @@ impl ConsumerMember {
             pattern: reader.nullable_string()?.filter(|pattern| !pattern.is_empty()).map(str::to_owned),
             rebalance_timeout_ms: reader.optional_i32()?,
             assignor: reader.nullable_string()?.map(str::to_owned),
-            // In Kafka's schema, a missing tagged field means an empty struct instead of null. Its readers depend on
-            // that quirk.
+            // In Kafka's schema, this tagged field defaults to an empty struct, not to null. Kafka decodes a missing
+            // field that way, so this code does too.
             classic: Some(ClassicMember::default()),
         };
         reader.end_of_struct(|tag, bytes| {

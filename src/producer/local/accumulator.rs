@@ -70,15 +70,17 @@ pub(in crate::producer) struct PartitionQueue {
     /// Statistics of the records that were appended directly, without batching.
     pub(in crate::producer) direct_stats: Arc<DirectAppendCounts>,
     pub(in crate::producer) callbacks: Callbacks,
-    /// Batches that were completed by a thread that could not run callbacks at the time, each with the waiters that
-    /// were granted its memory. Both still have to be notified.
+    /// Completed batches whose callbacks and waiters have not been notified yet, because the completing thread could
+    /// not run callbacks at the time. Each batch is paired with the blocked senders that were granted its buffer
+    /// memory, which must be woken too.
     unnotified: Mutex<Vec<(Arc<SentBatch>, GrantedRequests)>>,
 }
 
 #[derive(Debug)]
 struct QueueState {
     limits: BatchLimits,
-    /// `None` once the queue is retired and accepts no more records.
+    /// The partition to append to. `None` once the queue accepts no more records, because the producer was closed or
+    /// the topic was deleted.
     partition: Option<Arc<Partition>>,
     open_batch: Option<PendingBatch>,
     /// Closed batches that wait to be written, oldest first.
@@ -86,8 +88,8 @@ struct QueueState {
     /// The batch that is being written or retried.
     in_flight: Option<Arc<SentBatch>>,
     next_number: u64,
-    /// Ordering index for the next directly appended record. It is negative, so that its callback runs before those of
-    /// the next batch.
+    /// The index that orders the callback of the next record that is appended without batching. It is negative, so that
+    /// the callback runs before the callbacks of the next batch.
     next_direct_index: i32,
     /// The time for which this queue is scheduled on the linger timer, if any.
     scheduled_at: Option<Instant>,
@@ -188,8 +190,9 @@ impl PartitionQueue {
         self.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// Adds a record to the open batch, or opens a new batch with memory that was granted to the attempt or is free.
-    /// Then writes the closed batches, unless another thread is already writing.
+    /// Adds a record to the open batch, or opens a new batch. A new batch uses the buffer memory that this send was
+    /// granted after waiting, or else free memory. Then writes the closed batches, unless another thread is already
+    /// writing.
     #[inline]
     pub(in crate::producer) fn push(
         self: &Arc<Self>,
@@ -212,8 +215,8 @@ impl PartitionQueue {
                 attempt.following_added = push_following(builder, pending.len_max, timestamp, attempt.following);
                 let size = size + builder.len() - before;
                 let is_full = builder.len() >= pending.len_max || attempt.following_added < attempt.following.len();
-                // Unlocking waits for all pending stores, so prefetch the buffer for the next record to keep its stores
-                // from missing the cache.
+                // Prefetch the part of the buffer that the next record will use. Releasing the mutex waits for all
+                // pending CPU stores, so a cache miss there would slow down the next send.
                 prefetch_for_write(builder.spare_capacity(size.min(PREFETCH_MAX)));
                 let delta = builder.last_offset_delta() - attempt.following_added as i32; // a batch's record count fits
                 attempt.pushed = PushResult { delta, size, is_full };
@@ -433,8 +436,8 @@ impl PartitionQueue {
         }
     }
 
-    /// Returns the partition and the end offset of this queue's last append, or `None` if it has appended nothing or is
-    /// retired.
+    /// Returns the partition and the end offset of this queue's last append, or `None` if the queue has appended
+    /// nothing or has been shut down.
     pub(in crate::producer) fn appended_end(&self) -> Option<(Arc<Partition>, Offset)> {
         let partition = self.state.lock().partition.clone()?;
         Some((partition, self.appended_end.load(Ordering::Acquire))).filter(|(_, end)| 0 <= *end)

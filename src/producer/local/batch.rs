@@ -114,7 +114,10 @@ impl SentBatch {
             BatchResult::Whole(appended) => at(0, appended),
             BatchResult::Split(parts) => match parts.iter().rev().find(|(from, _)| *from <= delta) {
                 Some((from, appended)) => at(*from, appended),
-                None => Err(Error::illegal_state("internal error: the record is in no part of its split batch")),
+                None => Err(Error::illegal_state(
+                    "internal error: the record's batch was split, but none of the resulting batches contains the \
+                 record",
+                )),
             },
         })
     }

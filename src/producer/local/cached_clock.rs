@@ -60,7 +60,7 @@ fn rate(clock: &dyn Clock, tick: u64) -> Option<f64> {
     if elapsed < CALIBRATION_TIME {
         return None;
     }
-    // `tick` was read before `now`, which errs toward too few ticks.
+    // `tick` was read before `now`, so the rate is underestimated. That is safe: cached timestamps only expire early.
     let rate = tick.saturating_sub(first_tick) as f64 / elapsed.as_nanos() as f64 * SAFETY_FACTOR;
     Some(*RATE.get_or_init(|| rate))
 }

@@ -147,7 +147,8 @@ impl Callbacks {
                 true
             }
             Poll::Pending => {
-                // Put it back before other callbacks of the same record, so that an interceptor's callback stays first.
+                // Requeue the callback ahead of other callbacks for the same record, so that an interceptor's callback
+                // still runs first.
                 let mut pending = self.pending.lock();
                 let index = pending.partition_point(|other| other.send_order < first.send_order);
                 pending.insert(index, first);

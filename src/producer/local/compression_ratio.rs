@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn split_resets_estimate_to_at_least_one() {
+    fn batch_split_resets_compression_ratio_estimate_to_at_least_one() {
         let ratio = CompressionRatio::new();
         for (observed, expected) in [(0.4, 1.0), (1.2, 1.2)] {
             ratio.set(Compression::Snappy, 0.2);

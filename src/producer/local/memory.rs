@@ -212,7 +212,7 @@ impl Reservation {
 
 /// Requests that were granted memory and still have to be woken.
 #[derive(Debug)]
-#[must_use = "the waiting senders must be woken"]
+#[must_use = "these senders were granted buffer memory, and stay blocked unless they are woken"]
 pub(crate) struct GrantedRequests(Vec<Arc<MemoryRequest>>);
 
 impl GrantedRequests {

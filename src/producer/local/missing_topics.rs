@@ -9,8 +9,8 @@ use super::producer_core::ProducerCore;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Mutex;
 
-/// The missing topics and partitions that have been reported. Each entry caches the hint about similar topic names
-/// (empty for a partition), and the version of the topic list from which it was computed.
+/// The missing topics and partitions for which a warning has been logged. Each entry caches the "similar topic names"
+/// hint (empty for a missing partition), with the change counter of the broker's topic list when the hint was computed.
 #[derive(Debug, Default)]
 pub(super) struct MissingTopics(Mutex<HashMap<MissingTopicKey, (u64, String)>>);
 

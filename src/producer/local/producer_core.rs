@@ -33,8 +33,8 @@ pub(in crate::producer) struct ProducerCore {
     pub(super) missing: MissingTopics,
     producer_id: OnceLock<i64>,
     pub(in crate::producer) transactional: Option<TransactionManager>,
-    /// Whether the producer is closed or transactional, so that the common case needs only one load per record. Set
-    /// after `closed`.
+    /// Whether `send` needs further checks, because the producer is closed or transactional. One flag covers both
+    /// cases, so that a normal send needs only one atomic load. `close` sets it after setting `closed`.
     needs_send_check: AtomicBool,
     /// Set by `close`. A concurrent `send` that does not see it yet counts as having come first.
     closed: AtomicBool,

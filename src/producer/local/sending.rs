@@ -52,8 +52,8 @@ pub(in crate::producer) struct SendAttempt<'r, 'a> {
     pub(in crate::producer) pushed: PushResult,
     /// The record's location, if it was appended directly.
     pub(in crate::producer) direct: Option<DirectAppend>,
-    /// Following records that may join the same batch without further checks: they have the same topic, timestamp and
-    /// partition.
+    /// The records after this one that may be added to the same batch without further checks, because they have the
+    /// same topic, timestamp and partition.
     pub(in crate::producer) following: &'r [ProducerRecord<'a>],
     /// How many of the following records were added to the batch.
     pub(in crate::producer) following_added: usize,
@@ -90,7 +90,7 @@ impl<'r, 'a> SendAttempt<'r, 'a> {
             }
             (None, Some(direct)) => Ack::written(direct, facts),
             (None, None) => Ack::rejected(Error::illegal_state(
-                "internal error: the record was neither added to a batch nor appended",
+                "internal error: the record was neither added to a pending batch nor appended directly to the log",
             )),
         }
     }
@@ -141,8 +141,11 @@ impl ProducerCore {
         }
     }
 
-    /// Sends `record`, and as many records of `following` as can join its batch. Returns its acknowledgement and the
-    /// number that joined. A topic that times out is added to `missing`, and later records do not wait for it again.
+    /// Sends `record`, and adds as many records of `following` as possible to the same batch. Returns the
+    /// acknowledgement of `record` and the number of following records that were added.
+    ///
+    /// If waiting for a nonexistent topic times out, the topic is added to `missing`, so that later records do not wait
+    /// for it again.
     pub(super) fn send_with_following<'a>(
         &self,
         record: &ProducerRecord<'a>,
@@ -450,8 +453,8 @@ impl ProducerCore {
         ensure_store_space(&self.engine, deadline, size)
     }
 
-    /// Blocks until the topic list's version differs from `version`. Fails if `deadline` passes or the producer is
-    /// closed.
+    /// Blocks until the broker's topic list changes, that is, until its change counter differs from `version`. Fails if
+    /// `deadline` passes or the producer is closed.
     pub(super) fn wait_for_topics(&self, version: u64, missing: Error, deadline: Option<Instant>) -> Result<()> {
         let topics = &self.engine.topics;
         let waiter = Arc::<Waiter>::default();

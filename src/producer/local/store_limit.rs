@@ -6,7 +6,7 @@ use crate::broker::Engine;
 use crate::config::StoreFullPolicy;
 use crate::error::Result;
 
-/// How often a blocked sender checks whether workers have finished jobs.
+/// How often a sender that is blocked by `store.max.bytes` tries to free space by deleting finished queue jobs.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Makes `size` bytes available in a full store. It first deletes finished jobs, and then applies `store.full.policy`.

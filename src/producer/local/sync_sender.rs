@@ -10,7 +10,8 @@ thread_local! {
     static HAS_WAITED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Marks this thread as having waited for a record that was the only one in its batch.
+/// Records that this thread has just waited for a single-record batch, as a hint that its next record should be
+/// appended without lingering.
 #[inline]
 pub(in crate::producer) fn mark_waited() {
     let _ = HAS_WAITED.try_with(|waits| waits.set(true));

@@ -27,16 +27,17 @@ struct TopicEntry {
     queues: Arc<TopicQueue>,
 }
 
-/// The partition queues of one topic, and the topic settings that `send` needs. It does not refer to the topic itself,
-/// because each thread caches the last one it used, even after the producer is dropped.
+/// The partition queues of one topic, and the topic settings that `send` needs. This struct holds no reference to the
+/// broker's topic, because a thread-local cache can keep the struct alive after the producer is dropped.
 #[derive(Debug)]
 pub(in crate::producer) struct TopicQueue {
     pub(in crate::producer) name: Arc<str>,
     pub(in crate::producer) sticky: StickyPartitioner,
     /// Number of partitions.
     count: usize,
-    /// The queues of the partitions that have received a record. Queues are created under the write lock of
-    /// [`QueuesByTopic`], and only in its current entry, so that the next version of the topic inherits all of them.
+    /// The queues of the partitions that have received a record. A queue is created only under the write lock of
+    /// [`QueuesByTopic`], and only in the topic's current entry. So when the topic is altered and its entry is
+    /// replaced, the new entry inherits all queues.
     partition_queues: LazyQueues,
     /// The topic's estimated compression ratio.
     ratio: Arc<CompressionRatio>,
@@ -55,7 +56,8 @@ struct RecordLimits {
 }
 
 thread_local! {
-    /// This thread's last lookup: the producer's number, the version of the topic list, and the topic's queues.
+    /// This thread's cached topic lookup: the id of the producer, the change counter of the broker's topic list at the
+    /// time, and the topic's queues.
     static LAST_LOOKUP: RefCell<Option<(u64, u64, Arc<TopicQueue>)>> = const { RefCell::new(None) };
 }
 
@@ -71,8 +73,8 @@ impl QueuesByTopic {
         missing: impl FnOnce(Error) -> R,
     ) -> R {
         let version = core.engine.topics.version();
-        // The thread-local cache needs no lock. It is not replaced while it is borrowed (a callback is sending), and is
-        // bypassed once it has been destroyed.
+        // The thread-local cache needs no lock. If it is already borrowed, because a callback is sending, it is left
+        // unchanged. If it has been destroyed, because the thread is exiting, it is bypassed.
         let done = LAST_LOOKUP.try_with(|last| {
             let last = last.try_borrow().ok()?;
             let (number, known, queues) = last.as_ref()?;
@@ -185,8 +187,8 @@ impl TopicEntry {
 }
 
 impl TopicQueue {
-    /// Creates the entry for `topic`. It inherits the queues, with their batches, of the partitions that it shares with
-    /// `former`, the entry for an earlier version of the topic.
+    /// Creates the producer's entry for `topic`. `former` is the entry from before the topic was altered, if any. The
+    /// new entry takes over its queues, with their batches, for the partitions that both have.
     fn new(core: &ProducerCore, topic: &Topic, former: Option<&TopicQueue>) -> Self {
         let limits = batch_limits(core, topic.config());
         let ratio = former.map_or_else(|| Arc::new(CompressionRatio::new()), |former| Arc::clone(&former.ratio));
@@ -311,9 +313,9 @@ fn check_timestamp(
     after: Timestamp,
 ) -> std::result::Result<(), ErrorKind> {
     let reason = if now.saturating_sub(timestamp) > before {
-        "it is older than message.timestamp.before.max.ms allows"
+        "the timestamp is older than message.timestamp.before.max.ms allows"
     } else if timestamp.saturating_sub(now) > after {
-        "it is further in the future than message.timestamp.after.max.ms allows"
+        "the timestamp is further in the future than message.timestamp.after.max.ms allows"
     } else {
         return Ok(());
     };

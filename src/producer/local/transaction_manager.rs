@@ -24,9 +24,11 @@ pub(in crate::producer) struct TransactionManager {
     operation_lock: Mutex<()>,
     /// Read-locked while a batch is appended, so that no append can happen between two transactions.
     phase: RwLock<(TxnPhase, ProducerEpoch)>,
-    /// Counts phase changes, and so identifies the open transaction. It is incremented under the write lock of `phase`,
-    /// before the queues are drained. Senders compare it under a queue's lock, so no record can be added after the
-    /// drain.
+    /// A counter of phase changes, whose value identifies the open transaction.
+    ///
+    /// It is incremented under the write lock of `phase`, before the partition queues are drained. A sender compares it
+    /// with the value at the start of its send while holding a queue's lock. So no record can be added after that queue
+    /// was drained.
     number: AtomicU64,
     /// The first error of the current transaction. A fatal error replaces it and is permanent.
     failure: Mutex<Option<Error>>,
@@ -310,9 +312,12 @@ fn wrong_phase_error(phase: TxnPhase) -> Error {
         TxnPhase::Ready => "no transaction is open: call begin_transaction first",
         TxnPhase::Open => "a transaction is open: commit or abort it first",
         TxnPhase::Flushing | TxnPhase::Committing => {
-            "the transaction is being committed: if that failed, commit or abort it"
+            "a commit of the transaction has already started: if it failed, call commit_transaction or \
+             abort_transaction"
         }
-        TxnPhase::Aborting => "the transaction is being aborted: if that failed, abort it again",
+        TxnPhase::Aborting => {
+            "an abort of the transaction has already started: if it failed, call abort_transaction again"
+        }
     })
 }
 
@@ -327,7 +332,7 @@ mod tests {
     use crate::producer::producer::ProducerBackend;
 
     #[test]
-    fn commit_racing_with_close_commits_nothing() {
+    fn transaction_commit_racing_with_producer_close_commits_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();

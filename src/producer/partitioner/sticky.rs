@@ -106,7 +106,7 @@ fn pick(partitions: u32, queues: impl Fn(usize) -> u64, random: impl FnOnce(u64)
     if least == most {
         return random(u64::from(partitions)) as u32;
     }
-    // A backlog that has grown past `most` in the meantime gets the lowest weight.
+    // A backlog may have grown past `most`, the largest backlog seen above. Such a partition gets the lowest weight.
     let weight = |partition: u32| (most + 1).saturating_sub(queue(partition)).max(1);
     let mut left = random((0..partitions).map(weight).sum());
     for partition in 0..partitions {
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_switches_after_batch_size_bytes_and_full_batch() {
+    fn sticky_partition_switches_once_batch_size_bytes_are_sent_and_the_batch_is_full() {
         let sticky = StickyPartitioner::with_seed(100, 7);
         sticky.current(12);
         let moves = || draws(&sticky, 7) - 1;
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_is_stable_and_backlogs_are_not_read_between_switches() {
+    fn partition_backlogs_are_read_only_when_the_sticky_partition_switches() {
         let sticky = StickyPartitioner::new(1000);
         let partition = sticky.current(12);
         let must_not_be_called = |_| panic!("backlogs must be read only when switching");

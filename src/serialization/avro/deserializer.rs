@@ -27,9 +27,9 @@ use crate::types::RecordPart;
 #[derive(Clone, Debug)]
 pub struct AvroDeserializer {
     schema: AvroSchema,
-    /// The resolution for records written with the reader's own schema.
+    /// The decoding plan (Avro schema resolution) for records that were written with the reader's own schema.
     identity: Arc<Resolution>,
-    /// The resolution for records without a schema id.
+    /// The decoding plan (Avro schema resolution) for records that carry no schema id.
     unnamed: Arc<Resolution>,
     has_prefix: bool,
     /// The resolutions for the schemas that the application passed to `with_prefix`.

@@ -214,7 +214,8 @@ mod tests {
         assert_eq!(write(&schema, &created).unwrap(), [0, 2]);
         assert_eq!(read::<Created>(&reader, &[0, 2]), Ok(created.clone()));
         let error = read::<Created>(&reader, &[2, 2]).unwrap_err();
-        assert!(error.contains("record Deleted of a union is not a Created: read the union as an enum"), "{error}");
+        let expected = "the Avro record Deleted, but the Rust struct is named Created: read the union as an enum";
+        assert!(error.contains(expected), "{error}");
         for (event, bytes) in [(Event::Created(created), [0, 2]), (Event::Deleted { id: 1 }, [2, 2])] {
             assert_eq!(write(&schema, &event).unwrap(), bytes);
             assert_eq!(read::<Event>(&reader, &bytes), Ok(event));

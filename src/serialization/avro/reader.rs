@@ -140,8 +140,9 @@ impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
             Schema::Record(record) if self.requires_record_name && record.name.name() != name => {
                 let there = record.name.name();
                 Err(Error::custom(format!(
-                    "record {there} of a union is not a {name}: read the union as an enum with a variant for \
-                     each branch, or give the struct the record's name with #[serde(rename = \"{there}\")]"
+                    "the union holds the Avro record {there}, but the Rust struct is named {name}: read the \
+                     union as an enum with a variant for each branch, or give the struct the record's name with \
+                     #[serde(rename = \"{there}\")]"
                 )))
             }
             Schema::Record(record) => Ok(record),
@@ -191,7 +192,7 @@ fn has_attribute(record: &RecordSchema, attribute: &str) -> bool {
 
 #[cold]
 pub(super) fn index_out_of_range() -> Error {
-    Error::custom("the schema has no such branch, symbol or field")
+    Error::custom("the data refers to a union branch, enum symbol or field that the schema does not have")
 }
 
 macro_rules! numbers {

@@ -21,7 +21,8 @@ pub(super) struct Resolution {
     pub(super) root: ResolutionStep,
     /// The steps for record types. They are referenced by index, because records can be recursive.
     pub(super) records: Vec<RecordResolution>,
-    /// The first incompatibility that affects only some of the values that the writer schema allows.
+    /// The first incompatibility found that makes some, but not all, values of the writer schema unreadable, such as an
+    /// enum symbol that the reader lacks.
     partial_incompatibility: Option<String>,
 }
 
@@ -109,15 +110,16 @@ impl Resolution {
     }
 }
 
-/// The schema whose named types a reference refers to. A field that the reader ignores is resolved against itself, so
-/// both sides are then the writer's.
+/// Says whether named-type references are looked up in the writer schema or in the reader schema. To skip a field that
+/// the reader lacks, the field's schema is resolved against itself, so both sides then use the writer schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum SchemaSide {
     Writer,
     Reader,
 }
 
-/// A schema, or a record type, with the side whose named types its references refer to.
+/// A schema or record type, tagged with whether its named-type references are looked up in the writer schema or in the
+/// reader schema.
 struct SchemaWithSide<'s, T = Schema> {
     schema: &'s T,
     side: SchemaSide,
@@ -399,7 +401,13 @@ fn logical_type_conflict(written: &Schema, read: &Schema) -> Option<String> {
         let numbers = |decimal: &apache_avro::schema::DecimalSchema| {
             format!("precision {} and scale {}", decimal.precision, decimal.scale)
         };
-        return (!fits).then(|| format!("a decimal has {}, and is expected to have {}", numbers(from), numbers(to)));
+        return (!fits).then(|| {
+            format!(
+                "the writer's decimal type has {}, but the reader's decimal type has {}",
+                numbers(from),
+                numbers(to)
+            )
+        });
     }
     let differ = is_logical(written) && is_logical(read) && discriminant(written) != discriminant(read);
     differ.then(|| format!("{written} was written, and {read} is expected"))
@@ -432,7 +440,10 @@ fn check_names(written: &Schema, read: &Schema) -> Result<(), String> {
     if from.name() == to.name() || is_alias() {
         Ok(())
     } else {
-        Err(format!("{from} was written, and {to} is expected, which has no such alias"))
+        Err(format!(
+            "the writer's type is named {from}, but the reader's type is named {to} and does not list that name as \
+         an alias"
+        ))
     }
 }
 
@@ -510,7 +521,7 @@ mod tests {
         );
         let other = |aliases: &str| record(&field("a", "\"int\"")).replace("\"R\"", &format!("\"Other\"{aliases}"));
         assert_resolves(&written, value, &other(r#", "aliases": ["R"]"#), r#"{"a": 1}"#);
-        assert!(resolution_error(&written, &other("")).contains("no such alias"));
+        assert!(resolution_error(&written, &other("")).contains("does not list that name as an alias"));
         assert_resolves(
             &written,
             value,

@@ -192,8 +192,10 @@ impl<'a> Translation<'a> {
                 let len = self.rest.len();
                 element(self)?;
                 if self.rest.len() == len {
-                    self.zero_length_budget =
-                        self.zero_length_budget.checked_sub(1).ok_or("the value has too many zero-length elements")?;
+                    self.zero_length_budget = self
+                        .zero_length_budget
+                        .checked_sub(1)
+                        .ok_or("the Avro value has too many array elements that take no bytes (such as nulls)")?;
                 }
             }
         }

@@ -153,7 +153,7 @@ impl SharePartition {
                     continue;
                 }
             };
-            // Offsets without a record are marked too, or they would hold back retention.
+            // Offsets that hold no record are marked as finished too, or they would block retention.
             let (mut selected, mut gaps) = (Vec::new(), Vec::new());
             let page_end = records.next_offset().clamp(next + 1, end);
             for record in records.iter().take_while(|record| record.offset() < end) {
@@ -200,13 +200,14 @@ impl SharePartition {
         }
         if state.dead_letter_thread.replace(this_thread).is_some() {
             return Err(Error::illegal_state(
-                "cannot redrive or discard dead letters from a task that was woken by a redrive on the same thread",
+                "cannot redrive or discard dead letters re-entrantly: a redrive is already running on this \
+                 thread and woke the calling task",
             ));
         }
         Ok(DeadLetterGuard(self))
     }
 
-    /// Marks runs of offsets as finished, and syncs the state log.
+    /// Marks the given inclusive offset ranges of dead letters as finished, and syncs the state log.
     fn mark_handled(&self, runs: Vec<(Offset, Offset)>) -> Result<()> {
         let now = self.group.context.clock.now();
         let mut writer = self.writer.lock();
@@ -231,7 +232,7 @@ impl SharePartition {
     }
 }
 
-/// Sorts and merges runs of finished offsets into `Acknowledged` state ranges.
+/// Sorts and merges inclusive ranges of finished offsets, and converts them to `Acknowledged` state ranges.
 fn acknowledged_ranges(mut runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
     runs.sort_unstable();
     let mut ranges: Vec<StateRange> = Vec::new();

@@ -50,8 +50,8 @@ pub(crate) fn upgrade_dead_letter_topics(topics: &Topics) {
         let limit = if limit == TopicConfig::new().get_max_message_bytes() { BATCH_BYTES_MAX } else { limit };
         if let Err(error) = topics.alter(name, dead_letter_settings().max_message_bytes(limit)) {
             tracing::warn!(
-                "cannot update the retention settings of {name}; it keeps handled dead letters until the next open: \
-             {error}"
+                "cannot update the retention settings of dead-letter topic {name}; redriven and discarded \
+                 records stay on disk until the broker is reopened: {error}"
             );
         }
     }

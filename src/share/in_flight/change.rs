@@ -67,8 +67,8 @@ impl InFlight {
         Some(StateChange::DeliveryEnded { part, count, next })
     }
 
-    /// Returns the next run of at most `max` archiving records: first offset, last offset, delivery count, and whether
-    /// their dead letters are already written.
+    /// Returns the next range of at most `max` consecutive records that wait to be dead-lettered and archived: first
+    /// offset, last offset, delivery count, and whether their dead letters are already written.
     pub(in crate::share) fn next_archiving_run(&self, max: i64) -> Option<(Offset, Offset, i16, bool)> {
         let (first, dead) = self.archiving.iter().find(|(_, dead)| !dead.is_finishing)?;
         Some((first, dead.last.min(first + max - 1), dead.delivery_count, dead.is_dead_letter_written))

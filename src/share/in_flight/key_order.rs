@@ -12,18 +12,18 @@ use crate::types::Offset;
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyOrder {
     queues: HashMap<u64, KeyQueue>,
-    /// The key of each head.
+    /// For each key's first unfinished record, the key hash, by the record's offset.
     heads: HashMap<Offset, u64>,
     /// The blocked records of all keys.
     blocked: RunMap<BlockedRun>,
-    /// Number of runs in all `queues`.
+    /// The total number of blocked offset ranges in `queues`.
     run_count: usize,
 }
 
 #[derive(Clone, Debug)]
 struct KeyQueue {
     head: Offset,
-    /// First and last offset of each run, in order.
+    /// The first and last offset of each range of consecutive blocked records with this key, in order.
     blocked: VecDeque<(Offset, Offset)>,
 }
 
@@ -71,14 +71,16 @@ impl KeyOrder {
         queue.head == offset
     }
 
-    /// Makes a record that is already in flight the head of its key, unless the key has one.
+    /// Registers the in-flight record at `offset` as the first unfinished record of `key`, unless the key already has
+    /// one.
     pub(super) fn set_head_if_absent(&mut self, key: u64, offset: Offset) {
         if !self.queues.contains_key(&key) {
             self.admit_or_block(key, offset, 0);
         }
     }
 
-    /// Finishes the head at `offset`. Returns the next head of its key, with its delivery count.
+    /// Finishes the record at `offset`, which is the first unfinished one of its key. Returns the offset and delivery
+    /// count of the next record with that key, which is now unblocked.
     pub(super) fn finish_head(&mut self, offset: Offset) -> Option<(Offset, i16)> {
         let key = self.heads.remove(&offset)?;
         let queue = self.queues.get_mut(&key)?;
@@ -96,7 +98,8 @@ impl KeyOrder {
         Some((next, self.blocked.remove_range(next, next).first().map_or(0, |(_, run)| run.delivery_count)))
     }
 
-    /// Finishes all heads in a range of offsets, and returns the next heads.
+    /// Finishes each record from `first` to `last` that is the first unfinished one of its key. Returns the offsets and
+    /// delivery counts of the records that this unblocks.
     pub(super) fn finish_heads_within(&mut self, first: Offset, last: Offset) -> Vec<(Offset, i16)> {
         let len = usize::try_from(last.saturating_sub(first)).unwrap_or(0);
         if len <= self.heads.len() {
@@ -106,7 +109,8 @@ impl KeyOrder {
         ended.into_iter().filter_map(|offset| self.finish_head(offset)).collect()
     }
 
-    /// Drops the records below `to`, and returns the new heads in offset order.
+    /// Drops the records below `to`. Returns the offsets and delivery counts of the records that this unblocks, in
+    /// offset order.
     pub(super) fn advance_start(&mut self, to: Offset) -> Vec<(Offset, i16)> {
         if !self.blocked.remove_range(0, to - 1).is_empty() {
             for queue in self.queues.values_mut() {
@@ -128,12 +132,12 @@ impl KeyOrder {
         self.heads.is_empty()
     }
 
-    /// Returns the key of the head at `offset`.
+    /// Returns the key hash of the record at `offset`, if that record is the first unfinished one of its key.
     pub(super) fn key_of(&self, offset: Offset) -> Option<u64> {
         self.heads.get(&offset).copied()
     }
 
-    /// Returns the offset of the head of `key`.
+    /// Returns the offset of the first unfinished record with the key hash `key`.
     pub(super) fn head_of(&self, key: u64) -> Option<Offset> {
         self.queues.get(&key).map(|queue| queue.head)
     }
@@ -142,7 +146,7 @@ impl KeyOrder {
         &self.blocked
     }
 
-    /// Returns the number of runs of blocked records, which determines the memory use.
+    /// Returns the number of offset ranges in which the blocked records are stored, which determines the memory use.
     pub(super) fn run_count(&self) -> usize {
         self.run_count
     }
@@ -179,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn burst_of_one_key_takes_one_run() {
+    fn consecutive_blocked_records_with_one_key_are_stored_as_a_single_offset_range() {
         let mut order = KeyOrder::default();
         assert_eq!((0..100_000).filter(|offset| order.admit_or_block(1, *offset, 0)).count(), 1);
         assert_eq!((order.blocked().len(), order.blocked().run_count(), order.run_count()), (99_999, 1, 1));

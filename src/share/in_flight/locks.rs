@@ -18,7 +18,7 @@ pub(crate) struct DeliveryRange {
 }
 
 impl InFlight {
-    /// Returns the runs of acquired records with their first offsets.
+    /// Returns each range of consecutive acquired records, with its first offset.
     pub(in crate::share) fn acquired_runs(&self) -> impl Iterator<Item = (Offset, AcquiredRun)> + '_ {
         self.acquired.iter()
     }
@@ -28,14 +28,15 @@ impl InFlight {
         self.acquired.find(offset).map(|(_, acquired_runs)| acquired_runs.acquired_at)
     }
 
-    /// Returns how many deliveries of acquired records count towards the delivery limit.
+    /// Returns how many of the deliveries of the acquired records in `part` count towards the delivery limit.
     pub(in crate::share) fn attempts_of_acquired(&self, part: DeliveryRange) -> i16 {
         self.acquired
             .find(part.first)
             .map_or(0, |(_, acquired_runs)| self.attempts(part.first, part.last, acquired_runs.delivery_count))
     }
 
-    /// Returns the delivery and the key of an acquired record that a handler in this process is running.
+    /// If a job handler in this process is processing the record at `offset`, returns the record's acquisition state
+    /// and its key hash.
     pub(in crate::share) fn running_handler(&self, offset: Offset) -> Option<(AcquiredRun, Option<u64>)> {
         let (_, acquired_runs) = self.acquired.find(offset).filter(|(_, acquired_runs)| acquired_runs.has_handler)?;
         Some((acquired_runs, self.keys.key_of(offset)))
@@ -132,7 +133,8 @@ impl InFlight {
         due.filter_map(|(_, first)| Some(delivery_range(*first, self.acquired.find(*first)?.1))).collect()
     }
 
-    /// Returns the first offset of each run within `part` that its delivery owns.
+    /// Returns the first offset of each stored range within `part` that is still acquired by the delivery that `part`
+    /// belongs to.
     pub(super) fn runs_of_delivery(&self, part: DeliveryRange) -> Vec<Offset> {
         let runs = self.acquired.within(part.first, part.last);
         runs.filter(|(_, acquired_runs)| acquired_runs.delivery_id == part.delivery_id)

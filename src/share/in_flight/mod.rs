@@ -38,8 +38,8 @@ pub(super) struct ClockReading {
     pub(super) wall: Timestamp,
 }
 
-/// Maximum number of runs of key-blocked records, unless `share.partition.max.waiting.records` is larger. A run takes
-/// 16 to 64 bytes.
+/// The maximum number of offset ranges of records that wait for an earlier record with the same key, unless
+/// `share.partition.max.waiting.records` is larger. A range takes 16 to 64 bytes.
 const BLOCKED_RUNS_MAX: usize = 2_000_000;
 
 /// The delivery state of the records of one share-partition.
@@ -56,11 +56,12 @@ pub(super) struct InFlight {
     /// Available records whose last delivery was interrupted by a crash that they may have caused.
     poison_suspects: RunMap<AvailableRun>,
     delayed: RunMap<DelayedRun>,
-    /// Due time and first offset of each run in `delayed`, earliest first. It may also contain stale entries for
-    /// removed runs.
+    /// The due time and first offset of each offset range in `delayed`, earliest first. It may also contain stale
+    /// entries for ranges that were removed.
     due_times: BinaryHeap<Reverse<(Micros, Offset)>>,
     acquired: RunMap<AcquiredRun>,
-    /// Lock expiry time and first offset of each acquired run that has no pending change.
+    /// The lock expiry time and first offset of each acquired offset range, except ranges with a state change that is
+    /// being written.
     lock_expiries: BTreeSet<(Micros, Offset)>,
     archiving: RunMap<ArchivingRun>,
     keys: KeyOrder,
@@ -135,8 +136,8 @@ impl InFlight {
         &mut self.annotations
     }
 
-    /// Records the current log end offset. Records that become runnable from now on are ordered after the new records
-    /// below it.
+    /// Records the current log end offset, which orders deliveries: a retry that becomes due from now on is delivered
+    /// after the never-delivered records below this offset.
     pub(super) fn observe_log_end(&mut self, log_end: Offset) {
         self.log_end = log_end;
     }
@@ -152,7 +153,8 @@ impl InFlight {
         self.acquired.len()
     }
 
-    /// Returns the number of available records whose last delivery has no recorded end in the state log.
+    /// Returns the number of available records whose last delivery was interrupted, so that the state log does not
+    /// record its outcome.
     pub(super) fn interrupted_count(&self) -> i64 {
         self.available
             .iter()
@@ -176,8 +178,9 @@ impl InFlight {
         offset < self.end && self.unfinished_from(offset).is_none_or(|(first, _)| offset < first)
     }
 
-    /// Returns the runs that [`waiting_count`](InFlight::waiting_count) counts: first and last offset, due time, and delivery
-    /// count. The due time is 0 if a run is runnable, and `None` if its key blocks it.
+    /// Returns the offset ranges of delayed, key-blocked and available records, each as first offset, last offset, due
+    /// time and delivery count. The due time is 0 if the records can be delivered now, and `None` if an earlier record
+    /// with their key blocks them.
     pub(super) fn waiting_runs(&self) -> impl Iterator<Item = (Offset, Offset, Option<Micros>, i16)> + '_ {
         let available = self
             .available
@@ -191,12 +194,14 @@ impl InFlight {
         runnable.chain(by_time).chain(blocked)
     }
 
-    /// Returns the runs whose dead letters are being written: first and last offset, and delivery count.
+    /// Returns the offset ranges whose dead letters are being written, each as first offset, last offset and delivery
+    /// count.
     pub(super) fn archiving_runs(&self) -> impl Iterator<Item = (Offset, Offset, i16)> + '_ {
         self.archiving.iter().map(|(first, archiving)| (first, archiving.last, archiving.delivery_count))
     }
 
-    /// Drops the annotations of finished records and unblocks their keys. Returns whether a record has become runnable.
+    /// Cleans up after the records from `first` to `last` have finished: drops their failure reasons and crash
+    /// exemptions, and unblocks later records with the same keys. Returns whether a record has become deliverable.
     fn finish(&mut self, first: Offset, last: Offset) -> bool {
         self.annotations.remove_range(first, last);
         if self.keys.is_idle() {
@@ -330,7 +335,7 @@ impl InFlight {
         }
     }
 
-    /// Returns the first and last offset of the first run of unfinished records at or after `from`.
+    /// Returns the first and last offset of the first range of consecutive unfinished records at or after `from`.
     pub(super) fn unfinished_from(&self, from: Offset) -> Option<(Offset, Offset)> {
         fn next<T: OffsetRun>(runs: &RunMap<T>, from: Offset) -> Option<(Offset, Offset)> {
             runs.next_from(from).map(|(first, run)| (first, run.last()))
@@ -342,8 +347,8 @@ impl InFlight {
         next.map(|(first, last)| (first.max(from), last))
     }
 
-    /// Registers the key of an unfinished record. If its key already has a head, the record is blocked, unless it is
-    /// acquired or archiving.
+    /// Registers the key of an unfinished record, for per-key ordering. If an earlier record with that key is
+    /// unfinished, this record is blocked, unless it is already acquired or being dead-lettered.
     pub(super) fn register_key(&mut self, offset: Offset, key: u64) {
         if self.acquired.find(offset).is_some() || self.archiving.find(offset).is_some() {
             self.keys.set_head_if_absent(key, offset);

@@ -60,7 +60,7 @@ impl InFlight {
         let interrupted: Vec<_> =
             self.poison_suspects.iter().chain(self.available.iter().filter(|(_, free)| free.was_interrupted)).collect();
         for (first, _) in interrupted {
-            // A run that is no longer found was merged into an earlier one by this loop.
+            // A range can be missing because an earlier iteration of this loop merged it into the preceding range.
             let Some(free) = self.poison_suspects.remove(first).or_else(|| self.available.remove(first)) else {
                 continue;
             };
@@ -90,7 +90,8 @@ impl InFlight {
 
     /// Returns how many of `count` deliveries of a range of records count towards the delivery limit.
     pub(in crate::share) fn attempts(&self, first: Offset, last: Offset, count: i16) -> i16 {
-        // The delivery count saturates, so exemptions must stop applying at that point.
+        // The delivery count stops at `i16::MAX`. From then on, stop subtracting the deliveries that crashes
+        // interrupted, or the record might never reach the delivery limit.
         if count == i16::MAX {
             count
         } else {
@@ -98,7 +99,8 @@ impl InFlight {
         }
     }
 
-    /// Returns the runs whose last delivery was interrupted by a crash and is not yet exempt from the delivery limit.
+    /// Returns the offset ranges whose last delivery was interrupted by a crash and has not yet been exempted from the
+    /// delivery limit.
     fn new_interruptions(&self) -> impl Iterator<Item = (Offset, AvailableRun)> + '_ {
         let interrupted = self.available.iter().filter(|(_, free)| free.was_interrupted);
         interrupted.filter(|(first, free)| {
@@ -119,7 +121,8 @@ impl InFlight {
         !runs.is_empty()
     }
 
-    /// Returns when the next retry became due, if the log end offset at that time still has to be looked up.
+    /// Returns the due time of the next retry, if the log end offset at that time is unknown. The caller must look that
+    /// offset up, because it orders the retry relative to new records.
     pub(in crate::share) fn retry_needing_lookup(&self) -> Option<Timestamp> {
         self.ready.retry_needing_lookup()
     }
@@ -140,7 +143,8 @@ impl InFlight {
         self.archive(offset, offset, plan.delivery_count, rules)
     }
 
-    /// Marks a run as pending archival or dead-lettering. The caller must have removed the run from its previous state.
+    /// Starts archiving the records from `first` to `last`, through the dead-letter topic if the group has one, and
+    /// returns the change to write. The caller must have removed the records from their previous state.
     fn archive(&mut self, first: Offset, last: Offset, count: i16, rules: &GroupRules) -> StateChange {
         self.last_delivery_id += 1;
         let part = DeliveryRange { first, last, len: last - first + 1, delivery_id: self.last_delivery_id };
@@ -243,8 +247,9 @@ impl InFlight {
         self.acquired.iter().any(|(_, held)| held.is_poison_suspect)
     }
 
-    /// Unblocks the keys of planned records that are missing from the log: those before `next` and outside `runs`.
-    /// Returns whether other records have become available. Call it before [`acquire`](InFlight::acquire).
+    /// Handles offsets that `plan` covers but that hold no record, by unblocking later records with their keys. These
+    /// are the offsets below `next` that are outside `runs`, the ranges that were actually read. Returns whether other
+    /// records have become available. Call it before [`acquire`](InFlight::acquire).
     pub(in crate::share) fn skip_missing(&mut self, plan: &ReadPlan, runs: &[(Offset, Offset)], next: Offset) -> bool {
         let (mut from, mut has_available) = (plan.first, false);
         for (first, last) in runs.iter().copied().chain([(next, next)]) {
@@ -313,7 +318,9 @@ impl InFlight {
         true
     }
 
-    /// Reacquires a record for its expired delivery number `count`, unless it has been redelivered or archived since.
+    /// Acquires a record again on behalf of a delivery whose lock has expired, so that the delivery can still be
+    /// acknowledged. `count` is that delivery's delivery count. Returns false if the record has been redelivered or
+    /// archived since.
     pub(in crate::share) fn reacquire_expired(&mut self, part: DeliveryRange, count: i16, now: Micros) -> bool {
         if self.waiting_delivery_count(part.first) != Some(count) {
             return false;
@@ -335,7 +342,8 @@ impl InFlight {
         true
     }
 
-    /// Removes the planned offsets below `next` from the state in which the plan found them.
+    /// Removes the offsets of `plan` below `next` from the collection that they were waiting in, such as the available
+    /// records or the due retries.
     fn remove_planned(&mut self, plan: &ReadPlan, next: Offset) {
         match plan.source {
             PlanSource::New => self.end = self.end.max(next),

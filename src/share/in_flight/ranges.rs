@@ -66,7 +66,7 @@ impl InFlight {
         }
     }
 
-    /// Adds the stored annotations of the records that are unfinished.
+    /// Restores the stored failure reasons and crash exemptions, for the records that are still unfinished.
     pub(in crate::share) fn load_annotations(&mut self, notes: Vec<Annotation>) {
         for note in notes {
             if let Some((first, _)) = self.unfinished_from(note.first).filter(|(first, _)| *first <= note.last) {

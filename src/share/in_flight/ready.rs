@@ -13,13 +13,14 @@ use std::collections::VecDeque;
 use crate::share::run_map::{OffsetRun, RunMap};
 use crate::types::{Offset, Timestamp};
 
-/// Consecutive records that became runnable together.
+/// Consecutive records that became deliverable together, because their retry is due or their key was unblocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReadyRun {
     pub(super) last: Offset,
     /// The delivery count so far.
     pub(super) delivery_count: i16,
-    /// When a retry became due, by the wall clock. It is 0 for a successor.
+    /// When the retry became due, by the wall clock. It is 0 for records that were waiting for their key instead of for
+    /// a retry.
     pub(super) due_at: Timestamp,
     sequence: u64,
 }
@@ -38,19 +39,19 @@ impl OffsetRun for ReadyRun {
     }
 }
 
-/// The position of a run in the delivery order.
+/// The position of a range of deliverable records in the delivery order.
 #[derive(Clone, Copy, Debug)]
 struct ReadyEntry {
     first: Offset,
     last: Offset,
     sequence: u64,
-    /// The log end offset when the run became runnable. `None` for a retry that became due while the broker was closed,
-    /// until the offset is looked up by timestamp.
+    /// The log end offset when these records became deliverable. `None` for a retry that became due while the broker
+    /// was closed, until the offset is looked up by timestamp.
     log_end: Option<Offset>,
 }
 
-/// Due retries and unblocked records, in delivery order. The first entry of each deque always refers to an existing
-/// run.
+/// Due retries and records whose key was unblocked, in delivery order. The deques may hold stale entries, but never at
+/// their front.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadyQueue {
     runs: RunMap<ReadyRun>,
@@ -101,7 +102,8 @@ impl ReadyQueue {
         ReadyEntry { first, last, sequence: self.last_sequence, log_end }
     }
 
-    /// Chooses between the queue and new records. `next_new` is the first new offset, or `None` if none may be taken.
+    /// Decides whether to deliver a queued record (a due retry, or one whose key was unblocked) or never-delivered
+    /// records next. `next_new` is the first never-delivered offset, or `None` if no such record may be acquired.
     pub(super) fn choose(&self, next_new: Option<Offset>) -> Option<NextRecords> {
         let older_new = |entry: &ReadyEntry| entry.log_end.filter(|end| next_new.is_some_and(|next| next < *end));
         let retry = self.retries.front().filter(|retry| older_new(retry).is_none());

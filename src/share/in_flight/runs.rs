@@ -4,7 +4,7 @@ use super::Micros;
 use crate::share::run_map::OffsetRun;
 use crate::types::Offset;
 
-/// A run of records that any member may acquire.
+/// A range of consecutive records that any member may acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AvailableRun {
     pub(super) last: Offset,
@@ -13,7 +13,7 @@ pub(super) struct AvailableRun {
     pub(super) was_interrupted: bool,
 }
 
-/// A run of records that become available at a later time.
+/// A range of consecutive records that become available at a later time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DelayedRun {
     pub(super) last: Offset,
@@ -21,7 +21,7 @@ pub(super) struct DelayedRun {
     pub(super) delivery_count: i16,
 }
 
-/// A run of acquired records.
+/// A range of consecutive records that a member has acquired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::share) struct AcquiredRun {
     pub(in crate::share) last: Offset,
@@ -31,12 +31,12 @@ pub(in crate::share) struct AcquiredRun {
     pub(in crate::share) member: u32,
     pub(in crate::share) delivery_count: i16,
     pub(super) is_poison_suspect: bool,
-    /// Whether a handler in this process is running the record.
+    /// Whether a job handler in this process is processing the record.
     pub(super) has_handler: bool,
     pub(super) pending_change: PendingChange,
 }
 
-/// The change to an acquired run that is being written to the state log, if any.
+/// The state change of a range of acquired records that is being written to the state log, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PendingChange {
     Nothing,
@@ -46,7 +46,7 @@ pub(super) enum PendingChange {
     Updating,
 }
 
-/// A run of records that wait to be written to the dead-letter topic and archived.
+/// A range of consecutive records that wait to be written to the dead-letter topic and archived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ArchivingRun {
     pub(super) last: Offset,

@@ -673,7 +673,7 @@ fn random_operations_match_per_offset_model() {
 /// A handler outlives the close of its workers, and accepts its record while another member is reading a run that
 /// contains it.
 #[test]
-fn late_accept_of_any_planned_record_invalidates_the_plan() {
+fn accepting_a_record_after_lock_expiry_invalidates_a_read_plan_that_includes_it() {
     let rules = GroupRules::new(&ShareConsumerConfig::new().group_id("g"));
     let lock = LockRequest { member: 1, since: 0, until: 1000, has_handler: false };
     for accepted in 0..3 {

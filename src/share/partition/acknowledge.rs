@@ -196,8 +196,8 @@ impl SharePartition {
             for part in expired {
                 if let Some((held, key)) = state.in_flight.running_handler(part.first) {
                     overrunning.push(part.first);
-                    // On the last attempt the handler keeps its lock, because a dead letter could not be undone if the
-                    // handler then succeeds.
+                    // On the last allowed attempt, a running handler keeps its acquisition lock. Expiring the lock
+                    // would dead-letter the record, which could not be undone if the handler then succeeded.
                     if rules
                         .as_ref()
                         .is_some_and(|rules| rules.delivery_limit <= state.in_flight.attempts_of_acquired(part))
@@ -225,7 +225,8 @@ impl SharePartition {
                 group = &*self.group.name,
                 partition = %self.name(),
                 offset,
-                "a handler has exceeded the job timeout; no other handler starts this job or its key until it returns"
+                "a job handler has exceeded the job timeout; until it returns, neither this job nor a job with \
+                 the same key is delivered again"
             );
         }
         self.write(&round).map(drop)

@@ -45,7 +45,8 @@ pub(crate) struct AcquireRequest {
 /// The maximum number of bytes that one fetch reads from a partition.
 const FETCH_BYTES: usize = 1 << 20;
 
-/// How long a record is deferred while an earlier handler conflicts with it. Other kinds of members can take it in between.
+/// How long a record is delayed because a handler from an earlier delivery is still processing it, or another record
+/// with its key. Between two such delays, members that do not run handlers can acquire the record.
 const DEFERRAL: Micros = 1_000_000;
 
 impl SharePartition {
@@ -102,8 +103,8 @@ impl SharePartition {
         }
     }
 
-    /// Marks the acquisition of the next records as pending, or the archival of an unreadable record. The caller must
-    /// write the returned round.
+    /// Acquires the next records in memory, or starts archiving an unreadable record. The change is pending until the
+    /// caller writes the returned [`WriteRound`] to the state log.
     fn mark_acquired(
         self: &Arc<Self>,
         rules: &GroupRules,
@@ -211,7 +212,7 @@ impl SharePartition {
         Ok(state.in_flight.plan(rules, !self.group.has_poison_suspect(), has_new))
     }
 
-    /// Returns whether another group is delivering an isolated record.
+    /// Returns whether this group is paused because another group is delivering a suspected poison record in isolation.
     fn is_paused(&self) -> bool {
         self.group.context.isolation.is_paused(&self.group, || self.now())
     }
@@ -230,7 +231,8 @@ impl SharePartition {
         may_deliver
     }
 
-    /// Defers a record if an earlier handler is still running it, or another record with its key.
+    /// Delays a record if a handler from an earlier delivery is still processing that record, or another record with
+    /// the same key. Returns whether the record was delayed.
     fn defer(
         &self,
         state: &mut SharePartitionState,
@@ -248,7 +250,7 @@ impl SharePartition {
         is_deferred
     }
 
-    /// Unblocks the keys of planned records that are missing from the log.
+    /// Handles offsets that `plan` covers but that hold no record, by unblocking later records with the same keys.
     fn skip_missing(&self, state: &mut SharePartitionState, plan: &ReadPlan, runs: &[(Offset, Offset)], next: Offset) {
         if state.in_flight.skip_missing(plan, runs, next) {
             state.needs_wake = true;

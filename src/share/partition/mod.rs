@@ -83,7 +83,8 @@ pub(super) struct SharePartitionState {
     retry_at: Micros,
     /// The time of the last activity. If the process was suspended, locks are extended by the time since then.
     last_activity: Micros,
-    /// Whether this partition holds the group's single slot for a suspected poison record.
+    /// Whether this partition has claimed the right to deliver a suspected poison record, which only one partition of
+    /// the group can hold at a time.
     holds_poison_slot: bool,
     /// The error that all operations return once the share-partition is closed or deleted.
     pub(super) terminal_error: Option<Error>,
@@ -156,8 +157,8 @@ impl SharePartition {
         log.sync_to(log.log_end()?)
     }
 
-    /// Applies new or changed group settings. If that changes any record, returns the round that the caller must
-    /// [write](SharePartition::write).
+    /// Applies new or changed group settings. If that changes the state of any record, returns the pending state log
+    /// write, which the caller must pass to [`write`](SharePartition::write).
     pub(super) fn apply_rules(&self, rules: &GroupRules) -> Option<Arc<WriteRound>> {
         let _reader = self.reader.lock(); // no acquisition may be reading the records that this changes
         let mut state = self.state.lock();
@@ -181,7 +182,8 @@ impl SharePartition {
                 return outcome.clone();
             }
             let now = shared.clock.now();
-            // Rounds are written one at a time, so a round without a result is the one that is currently being filled.
+            // State log writes happen one at a time. `round` has no result yet, so it must be the one that is still
+            // collecting changes.
             let (changes, update, ended) = {
                 let mut state = self.state.lock();
                 state.round = Arc::default();
@@ -285,8 +287,8 @@ impl SharePartition {
         writer.snapshot(content, is_reset, now.wall)
     }
 
-    /// Frees the group's slot for a suspected poison record if that record's delivery has ended. Returns whether it
-    /// did.
+    /// Releases this partition's claim to deliver a suspected poison record, if that delivery has ended, so that the
+    /// group can deliver another. Returns whether the claim was released.
     fn release_idle_poison_slot(&self, state: &mut SharePartitionState) -> bool {
         let is_over = state.holds_poison_slot && !state.in_flight.has_poison_suspect();
         if is_over {

@@ -15,7 +15,8 @@ struct HandlerOverrun {
     delivery: u64,
     offset: Offset,
     key: Option<u64>,
-    /// The record that was last deferred because of this handler, and until when.
+    /// The offset of the last record that was delayed because this handler is still running, and the time at which that
+    /// delay ends.
     deferred: Option<(Offset, Micros)>,
 }
 
@@ -24,8 +25,8 @@ impl OverrunningHandlers {
         self.0.push(HandlerOverrun { delivery, offset, key, deferred: None });
     }
 
-    /// Calls `defer` if a record conflicts with a running handler. Returns whether the record was deferred until
-    /// `until`.
+    /// Calls `defer` if a handler is still processing the record at `offset`, or another record with the same key.
+    /// Returns whether the record was delayed until `until`.
     pub(super) fn defer(
         &mut self,
         offset: Offset,

@@ -16,7 +16,7 @@ use crate::types::TopicPartition;
 
 pub(in crate::share) const PREFIX: &str = "queue:";
 
-/// The prefix of the settings that local members had when a remote member joined.
+/// The key prefix under which the settings of a group's in-process members are stored when a remote member joins.
 pub(in crate::share) const LOCAL_PREFIX: &str = "local:";
 
 const MARKER: &str = "queue:stored";
@@ -55,7 +55,10 @@ impl ShareGroups {
         let member = self.join_as(&config, MemberKind::Queue, &mut wakeups)?;
         match self.store_queue_settings(name, &config, stored) {
             Err(error) if error.is_retriable() => {
-                tracing::warn!(queue = name, "cannot store the queue's settings; they apply while it is open: {error}");
+                tracing::warn!(
+                    queue = name,
+                    "cannot store the queue's settings on disk; they apply only until the queue is closed: {error}"
+                );
             }
             outcome => outcome?,
         }
@@ -81,8 +84,8 @@ impl ShareGroups {
         self.context.settings.store(&self.context, name, &settings)
     }
 
-    /// Returns whether this directory has had a queue or share group called `name`. Dead letters that name any other queue were
-    /// copied from elsewhere.
+    /// Returns whether this data directory has ever had a queue or share group called `name`. If not, dead letters that
+    /// name it must have been copied from another directory.
     pub(crate) fn was_queue(&self, name: &str) -> bool {
         let has_settings =
             || self.context.settings.for_group(&self.context, name).is_ok_and(|stored| stored.contains_key(MARKER));

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn second_half_of_delivery_attempts_is_unbatched() {
+    fn record_is_delivered_alone_after_using_half_of_its_delivery_limit() {
         let is_unbatched = |limit, count| {
             GroupRules::new(&ShareConsumerConfig::new().share_delivery_count_limit(limit))
                 .requires_unbatched_delivery(count)

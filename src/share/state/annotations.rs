@@ -34,7 +34,8 @@ pub(crate) enum AnnotationKind {
 pub(crate) struct CrashExemption {
     /// The number of exempted deliveries.
     pub(crate) crashes: i16,
-    /// The delivery count of the last exempted delivery, so that a second open does not exempt it again.
+    /// The delivery count of the last delivery that was exempted from the delivery limit, so that another broker
+    /// restart does not exempt the same delivery again.
     pub(crate) delivery: i16,
 }
 
@@ -108,8 +109,8 @@ impl AnnotationMap {
         self.reasons.find(offset).map(|(_, run)| run.value)
     }
 
-    /// Returns the largest crash exemption in a range of offsets. It applies to all records that are delivered
-    /// together.
+    /// Returns the largest number of crash-interrupted deliveries that do not count as attempts, among the records from
+    /// `first` to `last`. Records that are delivered together all get this exemption.
     pub(in crate::share) fn exemption_within(&self, first: Offset, last: Offset) -> CrashExemption {
         let from = self.exemptions.find(first).map_or(first, |(from, _)| from);
         let exemptions = self.exemptions.within(from, last).map(|(_, run)| run.value);

@@ -69,11 +69,12 @@ pub(in crate::share) struct StoredState {
     /// bulk.
     tail: Vec<StateRange>,
     annotations: AnnotationMap,
-    /// The longest delay of any range at the time it was written, in milliseconds. It caps the delays after an open,
-    /// because the wall clock may have been changed meanwhile.
+    /// The longest redelivery delay that any range had when it was written, in milliseconds. After a restart, remaining
+    /// delays are capped at this value, because the wall clock may have been changed meanwhile.
     pub(in crate::share) max_delay_ms: Timestamp,
     pub(in crate::share) progress: StateProgress,
-    /// A later snapshot that is still incomplete, with the number of its missing continuation updates.
+    /// A newer snapshot that spans several records and has not been read completely, with the number of records that
+    /// are still missing.
     incomplete_snapshot: Option<(Box<StoredState>, i32)>,
 }
 
@@ -238,8 +239,8 @@ impl StateLog {
         Ok(used)
     }
 
-    /// Returns the initial epochs for a new share-partition. They continue those of an unused state that Kafka has
-    /// written, because Kafka rejects lower epochs.
+    /// Returns the initial epochs for a new share-partition. If Kafka has already initialized an empty state for it,
+    /// the epochs continue from that state, because Kafka rejects lower epochs.
     pub(in crate::share) fn initial_progress(&self, key: &StateKey) -> StateProgress {
         self.unused.get(key).copied().unwrap_or_default()
     }
@@ -307,7 +308,8 @@ impl StateLog {
         self.lost.lock().clone()
     }
 
-    /// Stops counting states as lost, because they were reset or deleted. Returns whether there were any.
+    /// Removes the share-partitions that match `is_cleared` from the list of states lost to corruption, because they
+    /// were reset or deleted. Returns whether any were removed.
     pub(in crate::share) fn clear_lost(&self, is_cleared: impl Fn(&StateKey, &str) -> bool) -> bool {
         let mut lost = self.lost.lock();
         let Some(lost) = lost.as_mut() else { return false };
@@ -342,7 +344,8 @@ impl StateLog {
         self.orphans.lock().push((key, stored));
     }
 
-    /// Returns the size of the orphaned states in a partition.
+    /// Returns the size in bytes of the states in state topic partition `number` that are preserved for topics whose
+    /// metadata files cannot be read.
     pub(in crate::share) fn orphan_bytes(&self, number: i32) -> u64 {
         let orphans = self.orphans.lock();
         let here =
@@ -350,7 +353,8 @@ impl StateLog {
         here.map(|(_, stored)| stored.progress.live_bytes()).sum()
     }
 
-    /// Appends snapshots of the orphaned states in `log`, so that everything before them can be deleted.
+    /// Appends new snapshots of the states in `log` that are preserved for topics whose metadata files cannot be read,
+    /// so that all earlier records can be deleted.
     pub(in crate::share) fn rewrite_orphans(&self, log: &Arc<Partition>, now: Timestamp) -> Result<()> {
         for (key, stored) in self.orphans.lock().iter_mut() {
             if self.partition_number_of(key)? == Some(log.name().partition()) {
@@ -605,7 +609,8 @@ impl Replay for ReplayedStates {
         if self.skipped < SKIPPED_CORRUPT_MAX { Ok(()) } else { Err(first.clone()) }
     }
 
-    /// Starts again, because records are deleted only after every state has a later snapshot.
+    /// Restarts the replay after concurrent pruning has deleted the log's start. That is safe, because records are
+    /// deleted only after every state has a later snapshot.
     fn on_log_start_moved(&mut self) {
         *self = ReplayedStates::default();
     }

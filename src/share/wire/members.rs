@@ -191,7 +191,8 @@ impl RemoteMembers {
         let (config, timing) = self.groups.remote_config(&request.name.group, self.timing)?;
         let mut wakeups = DeferredWakeups::default();
         let member = match self.find(&request.name) {
-            // The last local member may have left.
+            // Apply the settings for remote members again, because the last in-process member, whose settings took
+            // precedence, may have left.
             Some(member) => member.group.apply_remote_rules(GroupRules::new(&config), &mut wakeups).map(|()| member)?,
             None => self.groups.join_as(&config.client_id(&request.client_id), MemberKind::Remote, &mut wakeups)?,
         };

@@ -67,7 +67,8 @@ pub(crate) struct ShareSession {
     next_epoch: Mutex<i32>,
     /// The session's partitions. Locked during acquisition, so that no record is acquired after the session closes.
     partitions: Mutex<BTreeMap<PartitionKey, Arc<Partition>>>,
-    /// The partitions that failed the caller's check in the last fetch.
+    /// The partitions that the last fetch skipped because their topic failed the `check` passed to
+    /// [`acquire`](ShareSession::acquire).
     rejected: Mutex<BTreeSet<PartitionKey>>,
     /// The index of the partition that the next fetch tries first, for round-robin order.
     next_partition: AtomicUsize,
@@ -132,7 +133,8 @@ impl ShareSession {
         self.rejected.lock().remove(&key);
     }
 
-    /// Returns the session's partitions that failed the caller's check in the last fetch.
+    /// Returns the partitions that the last fetch skipped because their topic failed the `check` passed to
+    /// [`acquire`](ShareSession::acquire).
     pub(crate) fn rejected(&self) -> BTreeSet<PartitionKey> {
         self.rejected.lock().clone()
     }
@@ -147,7 +149,7 @@ impl ShareSession {
         self.members.groups.find(&self.name.group)
     }
 
-    /// Acknowledges records of one partition. Their deliveries end either all or none.
+    /// Acknowledges records of one partition. Either all of their deliveries end, or none does.
     pub(crate) fn acknowledge(&self, partition: &Partition, acks: &[Acknowledgement], may_renew: bool) -> ShareAck {
         ShareAck::new(match self.group().and_then(|group| group.find(partition)) {
             Some(share) => share.acknowledge(self.lock_owner, acks, may_renew),

@@ -108,7 +108,8 @@ impl ShareGroups {
             return Err(invalid_config(
                 key,
                 value,
-                "the value that the group's members in the broker's process use; change it in that application",
+                "the same value that the group's in-process consumers use; change the setting in the \
+                 application that embeds the broker",
             ));
         }
         if validate_only {
@@ -136,7 +137,7 @@ impl ShareGroups {
         {
             tracing::warn!(
                 group = name,
-                "cannot store the settings of local members for use by remote members: {error}"
+                "cannot store the share group settings of in-process consumers for use by network clients: {error}"
             );
         }
         self.effective_config(name, &merged, defaults)

@@ -6,7 +6,8 @@ use crate::sync::Arc;
 use crate::topic::{Partition, Topics};
 use crate::types::TopicPartition;
 
-/// Offsets to commit, with the partitions that they were read from, if they are the consumer's own positions.
+/// The offsets of one commit. If they are the consumer's current positions, the partitions that were read are included
+/// too.
 pub(crate) struct CommitOffsets {
     offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
     partitions: Vec<Arc<Partition>>,
@@ -52,8 +53,8 @@ impl CommitOffsets {
         self.is_allowed_in_rebalance
     }
 
-    /// Marks the commit as automatic, and leaves out deleted topics. They would otherwise fail the commit, and there
-    /// may be no further poll to remove them.
+    /// Marks the commit as automatic, and omits the offsets of deleted topics. Those offsets would fail the commit, and
+    /// the consumer may never poll again to unassign their partitions.
     pub(crate) fn for_auto_commit(self) -> Self {
         CommitOffsets { is_allowed_in_rebalance: true, ..self.filter(|partition| partition.check_exists().is_ok()) }
     }
@@ -87,7 +88,8 @@ impl CommitOffsets {
         exists.contains(&false)
     }
 
-    /// Fails if any offsets were [left out](CommitOffsets::leave_out_deleted), with the error of the first one.
+    /// Fails if any offsets were [omitted](CommitOffsets::leave_out_deleted) because their topic was deleted or
+    /// recreated. Returns the error for the first such offset.
     pub(crate) fn check_complete(&self) -> Result<()> {
         self.left_out.clone().map_or(Ok(()), Err)
     }

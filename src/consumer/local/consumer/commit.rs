@@ -79,8 +79,8 @@ impl LocalConsumer {
         let has_failed = !offsets.list().is_empty()
             && self.send(&mut offsets, false).map(|write| self.commits.track(offsets, Ok(write))).is_err_and(|error| {
                 tracing::warn!("an automatic commit failed: {error}");
-                // Also retry while joining, because the group can reach its next generation before its members
-                // know.
+                // Also retry while the consumer is joining, because the commit may have been rejected for a generation
+                // change that the consumer has not seen yet.
                 error.is_retriable() || self.membership.is_joining()
             });
         self.commits.on_auto_commit_attempt(&self.context, now, has_failed);
@@ -159,7 +159,7 @@ impl LocalConsumer {
         offsets.check_complete()
     }
 
-    /// Sends a commit that [`close`](crate::Consumer::close) waits for.
+    /// Starts an asynchronous commit, and tracks it so that [`close`](crate::Consumer::close) waits for its result.
     fn try_start_commit(&mut self, mut offsets: CommitOffsets) -> Result<CommitAck> {
         self.report_commits();
         self.membership.check_not_fenced()?;

@@ -100,8 +100,8 @@ impl LocalConsumer {
                 Ok(step) => step,
                 Err(error) => break Err(error),
             };
-            // Ignore the deadline while the offsets topic is being created. Even the shortest first poll must join the
-            // group, because that fixes where `latest` starts.
+            // Ignore the deadline while the offsets topic is being created. The first poll must join the group however
+            // short its timeout is, because joining determines the start offset for `auto.offset.reset=latest`.
             let deadline = deadline.filter(|_| !self.waiting.is_preparing());
             if deadline.is_some_and(|deadline| deadline <= self.context.now()) {
                 break Ok(ConsumerRecords::default());
@@ -186,9 +186,9 @@ impl LocalConsumer {
         Ok(self.fetcher.drain(config, partitions))
     }
 
-    /// Creates the watch for a poll that has to wait. Besides new data, it fires at `deadline`, when
-    /// `fetch.max.wait.ms` expires, when an automatic commit is due, in time to satisfy `max.poll.interval.ms`, and
-    /// periodically while an open transaction blocks a position.
+    /// Registers the wake-up sources for a poll that has to wait. The poll is woken by new data, at `deadline`, when
+    /// `fetch.max.wait.ms` expires, when an automatic commit is due, and before `max.poll.interval.ms` expires. It is
+    /// also woken periodically while a position depends on an offset commit in an open transaction.
     fn watch(&self, insufficient: &InsufficientFetch, deadline: Option<Instant>) -> PollWatch {
         let context = &self.context;
         let keep_alive =

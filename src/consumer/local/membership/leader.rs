@@ -21,7 +21,7 @@ pub(super) struct AssignmentMetadata {
     topics: BTreeSet<Arc<str>>,
     /// The partition count of each subscribed topic that existed.
     partition_counts: BTreeMap<Arc<str>, i32>,
-    /// The version of the broker's topic list at the last comparison, if there was one.
+    /// The change counter of the broker's topic list when this metadata was last compared with the list, if ever.
     checked_version: Option<u64>,
 }
 
@@ -48,13 +48,15 @@ impl AssignmentMetadata {
         let failed = || Error::new(ErrorKind::CallbackFailed { callback: "PartitionAssignor::assign" });
         let assigned = assigned.map_err(|_| failed())?;
         if assigned.len() != members.len() {
-            let reason = format!("it returned {} assignments for {} members", assigned.len(), members.len());
+            let reason =
+                format!("the partition assignor returned {} assignments for {} members", assigned.len(), members.len());
             return Err(failed().caused_by(Error::illegal_state(reason)));
         }
         if let Some((member, partition)) =
             members.iter().zip(&assigned).find_map(|(member, own)| find_unsubscribed_partition(member, own))
         {
-            let reason = format!("it gave {partition} to {member}, which does not subscribe to the topic");
+            let reason =
+                format!("the partition assignor gave {partition} to {member}, which does not subscribe to the topic");
             return Err(failed().caused_by(Error::illegal_state(reason)));
         }
         let encode = |(member, partitions): (&MemberSubscription, Vec<_>)| {

@@ -28,7 +28,7 @@ pub(super) struct Reconciliation {
     /// The subscription that the coordinator last received. `None` means that the next heartbeat must send the full
     /// state, because the member is new or its last heartbeat failed.
     sent_subscription: Option<SentSubscription>,
-    /// The version of the broker's topic list at the last heartbeat.
+    /// The change counter of the broker's topic list at the time of the last heartbeat.
     topics_version: u64,
 }
 

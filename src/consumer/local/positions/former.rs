@@ -67,7 +67,7 @@ mod tests {
     use crate::{Broker, Result};
 
     #[test]
-    fn former_positions_are_dropped_when_topic_is_deleted() -> Result<()> {
+    fn saved_positions_of_unassigned_partitions_are_dropped_when_topic_is_deleted() -> Result<()> {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path())?;
         let mut consumer = broker.consumer(ConsumerConfig::new())?;

@@ -25,7 +25,8 @@ pub(crate) struct PartitionState {
     read_ahead: ReadAhead,
     /// The number of records that polls have returned.
     records_consumed: u64,
-    /// The progress marker that the partition keeps for this consumer's group, if it has one.
+    /// Where the consumer reports how far its group has read, so that the partition can detect when unread records are
+    /// deleted. `None` without a group.
     read_mark: Option<Arc<ReadMark>>,
 }
 
@@ -83,12 +84,12 @@ impl PartitionState {
         self.is_paused && self.buffer.is_none() && self.position.offset().is_some()
     }
 
-    /// Returns whether it has buffered records that may be returned.
+    /// Returns whether the partition has buffered records that a poll may return.
     pub(crate) fn is_ready(&self) -> bool {
         self.buffer.is_some() && self.is_fetchable()
     }
 
-    /// Returns the number of log bytes that the buffer holds on to.
+    /// Returns the size, in bytes, of the fetched batches that the partition's buffer keeps in memory.
     pub(crate) fn fetched_bytes(&self) -> usize {
         self.buffer.as_ref().map_or(0, |buffer| buffer.fetched_bytes())
     }
@@ -132,7 +133,7 @@ impl PartitionState {
         )))
     }
 
-    /// Tells the partition that all records below `next` have been read or skipped.
+    /// Reports to the log partition that the group has read or skipped all records below offset `next`.
     fn mark_read(&self, next: Option<Offset>) {
         if let (Some(mark), Some(next)) = (&self.read_mark, next) {
             mark.set(next);
@@ -140,7 +141,7 @@ impl PartitionState {
     }
 }
 
-/// The position.
+/// Methods that read, set and resolve the fetch position.
 impl PartitionState {
     pub(crate) fn position(&self) -> Position {
         self.position
@@ -153,8 +154,8 @@ impl PartitionState {
         self.mark_read(position.offset());
     }
 
-    /// Returns the offset to remember when the partition is unassigned, with the leader epoch of the preceding record.
-    /// A pending seek is resolved for this.
+    /// Returns the position to save when the partition is unassigned: the offset, and the leader epoch of the preceding
+    /// record. A pending seek to the beginning or end is first resolved to an offset.
     pub(super) fn position_to_remember(&self) -> Option<(Offset, Option<i32>)> {
         let found = match self.position {
             Position::Unknown => None,
@@ -219,11 +220,18 @@ impl PartitionState {
         let Some(to) = reset_position(&self.partition, self.level, policy)? else { return Err(error) };
         let (partition, offset) = (self.partition.name(), to.offset());
         if log_end < requested {
-            // Either records that the application saw were lost, or it set a position that never existed.
-            tracing::warn!(%partition, requested, log_end, offset, "a position above the log end is reset");
+            // Either the log has lost records that the application had read, or the application sought to an offset
+            // that never existed.
+            tracing::warn!(
+                %partition, requested, log_end, offset,
+                "the consumer's position is above the log end offset; applying auto.offset.reset"
+            );
             self.partition.fetch_limits().record_position_above_end();
         } else {
-            tracing::info!(%partition, requested, offset, "a position below the log start is reset");
+            tracing::info!(
+                %partition, requested, offset,
+                "the consumer's position is below the log start offset; applying auto.offset.reset"
+            );
         }
         self.move_to(to);
         Ok(())

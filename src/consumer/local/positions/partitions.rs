@@ -20,7 +20,8 @@ use crate::wait::Waiter;
 /// The results of a fetch: each readable partition with its key in [`AssignedPartitions`] and its data.
 pub(crate) type FetchResults = Vec<(u64, Arc<Partition>, Fetched)>;
 
-/// Up to this many active partitions, none are parked, because checking them costs no more than waking them.
+/// Idle partitions are parked (skipped by fetches until they get data) only if more than this many partitions are
+/// active. For fewer, checking them all costs no more than waking them.
 const PARKING_THRESHOLD: usize = 16;
 
 /// A consumer's assigned partitions, keyed by a number that increases in order of assignment.
@@ -28,12 +29,13 @@ const PARKING_THRESHOLD: usize = 16;
 pub(crate) struct AssignedPartitions {
     entries: BTreeMap<u64, PartitionEntry>,
     numbers: HashMap<TopicPartition, u64>,
-    /// The keys of the active partitions, by fetch order. A partition that returned records moves to the end, so that
-    /// none starves.
+    /// The keys of the partitions that fetches check, indexed by their position in the fetch order. A partition that
+    /// returned records moves to the end, so that no partition starves.
     active: BTreeMap<u64, u64>,
-    /// The last value handed out as a key or as a fetch order.
+    /// The last value of the counter that generates both partition keys and positions in the fetch order.
     last: u64,
-    /// The keys of parked partitions that were woken and have not been activated yet.
+    /// The keys of parked (idle) partitions that have received a wake-up, but are not yet back in the set that fetches
+    /// check.
     woken: Arc<Mutex<Vec<u64>>>,
 }
 
@@ -50,7 +52,7 @@ impl AssignedPartitions {
         self.entries.values().map(|entry| &entry.state)
     }
 
-    /// Iterates mutably over all partitions, and activates them.
+    /// Iterates mutably over all partitions, and unparks them so that the next fetch checks them.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionState> {
         if self.active.len() < self.entries.len() {
             for (number, entry) in &mut self.entries {
@@ -65,7 +67,7 @@ impl AssignedPartitions {
         self.entries.get(self.numbers.get(partition)?).map(|entry| &entry.state)
     }
 
-    /// Returns a partition's mutable state, and activates it.
+    /// Returns a partition's mutable state, and unparks the partition so that the next fetch checks it.
     pub(super) fn get_mut(&mut self, partition: &TopicPartition) -> Option<&mut PartitionState> {
         let number = *self.numbers.get(partition)?;
         self.activate(number);
@@ -94,8 +96,8 @@ impl AssignedPartitions {
         }
     }
 
-    /// Iterates over the active partitions in fetch order. They include all that have no position or have buffered
-    /// data.
+    /// Iterates in fetch order over the partitions that are not parked as idle. These include every partition that has
+    /// no position or has buffered data.
     pub(crate) fn active(&self) -> impl Iterator<Item = &PartitionState> {
         self.active.values().filter_map(|number| self.entries.get(number)).map(|entry| &entry.state)
     }
@@ -109,7 +111,8 @@ impl AssignedPartitions {
         }
     }
 
-    /// Returns the mutable state of the partition with this key, without activating it. For use by fetches.
+    /// Returns the mutable state of the partition with the key `number`, without unparking the partition. For use by
+    /// fetches.
     pub(crate) fn get_by_key(&mut self, number: u64) -> Option<&mut PartitionState> {
         self.entries.get_mut(&number).map(|entry| &mut entry.state)
     }
@@ -130,7 +133,7 @@ impl AssignedPartitions {
         self.active.insert(entry.fetch_order, number);
     }
 
-    /// Activates the parked partitions that have been woken.
+    /// Returns the parked (idle) partitions that have been woken to the set that fetches check.
     pub(crate) fn activate_woken(&mut self) {
         let woken = std::mem::take(&mut *self.woken.lock());
         for number in woken {
@@ -145,9 +148,9 @@ impl AssignedPartitions {
         }
     }
 
-    /// If many partitions are active, parks those in `found` that have no data, and removes them from `found`.
-    /// `consumer` is woken when one of them gets data. Paused partitions are deactivated too, until they are next
-    /// accessed.
+    /// If many partitions are active, parks those for which `found` has no data, so that later fetches skip them, and
+    /// removes them from `found`. `consumer` is woken when a parked partition gets data. Paused partitions are skipped
+    /// too, until they are next accessed.
     pub(crate) fn park_idle(&mut self, found: &mut FetchResults, consumer: &Arc<Waiter>) {
         if self.active.len() <= PARKING_THRESHOLD {
             return;
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn parked_partition_can_be_repositioned_and_paused() {
+    fn seek_and_pause_work_on_idle_partition_that_fetches_skip() {
         let (_dir, broker, producer, mut consumer) = consumer_with_many_partitions(ConsumerConfig::new());
         send(&producer, 3);
         assert_eq!(poll_partitions(&mut consumer), [3]);

@@ -13,8 +13,8 @@ use crate::types::Offset;
 pub(crate) enum Position {
     /// Use the committed offset, or the reset policy if there is none.
     Unknown,
-    /// Like `Unknown`, but the reset policy must not move past this [former position](super::former), which has an
-    /// optional leader epoch.
+    /// The partition was assigned to this consumer [before](super::former), at this offset and optional leader epoch.
+    /// Use the committed offset if there is one. Otherwise apply the reset policy, but do not skip past this offset.
     Former(Offset, Option<i32>),
     /// Apply this reset policy when the position is next needed.
     Reset(AutoOffsetReset),

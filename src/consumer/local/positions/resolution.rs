@@ -30,8 +30,8 @@ pub(crate) struct ResolvedPositions {
 }
 
 impl Positions {
-    /// Returns whether any position is unresolved. It checks only active partitions, because parked ones always have a
-    /// position.
+    /// Returns whether any position has yet to be resolved to an offset. Partitions that are parked as idle are not
+    /// checked, because they always have a position.
     pub(crate) fn has_unknown(&self) -> bool {
         self.partitions.active().any(|state| state.position().offset().is_none())
     }

@@ -12,16 +12,19 @@ use crate::consumer::mode::SubscriptionMode;
 use crate::sync::Arc;
 use crate::topic::Partition;
 
-/// The topics or the pattern that a consumer subscribes to, each with the time at which its group first did.
+/// The topics or the pattern that a consumer subscribes to, each with the time at which the group first subscribed to
+/// it.
 #[derive(Debug, Default)]
 pub(super) struct SubscriptionStartTimes {
-    /// Sorted topic names, or the text of one pattern, each with a version of the broker's topic list.
+    /// Sorted topic names, or the text of one pattern. Each is paired with the change counter of the broker's topic
+    /// list at the time of subscribing.
     entries: Vec<(Arc<str>, u64)>,
     is_pattern: bool,
 }
 
 impl SubscriptionStartTimes {
-    /// Creates the start times for a subscription made at `version`.
+    /// Records that the subscription to `topics` started when the change counter of the broker's topic list was
+    /// `version`.
     pub(super) fn new(mode: &SubscriptionMode, topics: &[Arc<str>], version: u64) -> Self {
         let pattern: Option<Arc<str>> = match mode {
             SubscriptionMode::Pattern(pattern) => Some(pattern.as_str().into()),
@@ -35,7 +38,8 @@ impl SubscriptionStartTimes {
         SubscriptionStartTimes { entries, is_pattern }
     }
 
-    /// Returns the entries, for merging with the group's.
+    /// Returns each subscribed topic or pattern with its start time, so that the coordinator can lower the times to the
+    /// earliest in the group.
     pub(super) fn entries_mut(&mut self) -> &mut [(Arc<str>, u64)] {
         &mut self.entries
     }

@@ -135,7 +135,7 @@ fn static_member_can_rejoin_a_full_group() {
 }
 
 #[test]
-fn oversized_group_keeps_the_members_that_rejoin_first() {
+fn group_above_lowered_max_size_keeps_the_members_that_rejoin_first() {
     let mut group = TestGroup::stable(&["a", "b", "c"]);
     let config = Arc::new(ClassicConfig { size_max: 2, ..(*group.config).clone() });
     let recorded = group.recorded.clone().unwrap();
@@ -189,7 +189,7 @@ fn batch_leave_triggers_a_single_rebalance() {
 }
 
 #[test]
-fn pending_member_leaves_without_triggering_a_rebalance() {
+fn member_that_has_an_id_but_has_not_joined_leaves_without_a_rebalance() {
     let pending_member = JoinGroup { requires_known_member_id: true, ..new_member("b") };
     let mut group = TestGroup::new();
     group.join(pending_member.clone());

@@ -105,7 +105,7 @@ fn members_converge_after_a_restart_at_any_point() {
 }
 
 #[test]
-fn two_clients_with_one_instance_id_converge_on_the_later_one() {
+fn later_of_two_clients_with_the_same_instance_id_ends_up_as_the_member() {
     assert_model_holds(&[Static; 2], 1, usize::MAX);
 }
 
@@ -115,7 +115,7 @@ fn pending_members_do_not_prevent_convergence() {
 }
 
 #[test]
-fn larger_groups_converge_within_the_search_limit() {
+fn larger_groups_become_stable_in_bounded_model_check() {
     let limit = std::env::var(STATE_LIMIT_VARIABLE).map_or(300, |worlds| worlds.parse().unwrap());
     assert_model_holds(&[Dynamic, Static, Static], 0, limit);
     assert_model_holds(&[Dynamic, TwoStepJoin], 1, limit);

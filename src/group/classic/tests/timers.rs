@@ -229,7 +229,7 @@ fn sync_timeout_does_not_remove_members_that_have_synced() {
 
 /// If the join timeout and a new member's timeout expire together, the member gets its response and is not removed.
 #[test]
-fn join_timeout_wins_over_simultaneous_new_member_timeout() {
+fn new_member_is_not_removed_if_its_timeout_coincides_with_the_end_of_the_join_phase() {
     let mut group = TestGroup::stable(&["a"]);
     let long_timeout = JoinGroup { rebalance_timeout: 300 * SECOND, ..new_member("b") };
     let request_id = group.join(long_timeout);

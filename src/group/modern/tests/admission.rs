@@ -44,7 +44,7 @@ fn heartbeat_and_leave_of_an_unknown_member_are_rejected() {
 }
 
 #[test]
-fn heartbeat_with_another_epoch_is_fenced() {
+fn heartbeat_with_wrong_member_epoch_is_fenced() {
     let mut group = TestGroup::new(&[("t", 2)]);
     let epoch = group.heartbeat(&join_request("a", &["t"])).unwrap().member_epoch;
     for other in [epoch - 1, epoch + 1] {

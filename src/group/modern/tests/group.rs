@@ -107,7 +107,7 @@ fn member_that_does_not_revoke_within_the_rebalance_timeout_is_removed() {
 }
 
 #[test]
-fn unapplied_timer_records_are_retried_after_a_delay() {
+fn member_expiry_is_retried_after_a_delay_if_its_records_were_not_written() {
     let (mut group, ..) = stable_pair();
     group.now.instant += 45 * SECOND;
     let records = group.group.due_records(&group.topics, group.now);
@@ -142,7 +142,7 @@ fn heartbeat_changes_nothing_until_its_records_are_applied() {
 }
 
 #[test]
-fn targets_are_computed_at_most_once_per_interval() {
+fn target_assignment_is_computed_at_most_once_per_assignment_interval() {
     let mut group = TestGroup::new(&[("t", 4)]);
     group.heartbeat(&join_request("a", &["t"])).unwrap();
     let targets = |group: &TestGroup| group.group.describe().target_epoch;
@@ -329,7 +329,7 @@ fn group_tombstones_remove_all_state() {
 }
 
 #[test]
-fn legacy_partition_metadata_is_deleted_with_the_next_epoch() {
+fn legacy_partition_metadata_record_is_tombstoned_when_the_group_epoch_increases() {
     let mut group = TestGroup::new(&[("t", 4)]);
     for record in [
         ConsumerGroupRecord::PartitionMetadata { has_value: true },

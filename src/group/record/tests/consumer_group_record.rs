@@ -167,7 +167,7 @@ fn partitions_without_assignment_epochs_get_the_member_epoch() {
 }
 
 #[test]
-fn missing_classic_tag_decodes_as_an_empty_classic_member() {
+fn member_record_without_classic_metadata_tag_decodes_with_default_classic_metadata() {
     let value = "00 00 00 00 02 63 01 01 00 ff ff ff ff 00 00";
     let Ok(CoordinatorRecord::ConsumerGroup { record, .. }) = decoded(&format!("00 05 {MEMBER_KEY}"), value) else {
         panic!("the member record must decode");

@@ -105,7 +105,7 @@ fn overlong_string_fails_to_encode_and_leaves_buffers_unchanged() {
 }
 
 #[test]
-fn decode_errors_name_the_part_and_the_numbers() {
+fn decode_errors_name_key_or_value_and_the_offending_length_or_version() {
     let error = decoded("00 02 00 03 67 31", EMPTY_GROUP_V3).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -129,7 +129,7 @@ const RECORD_OVERHEAD: usize = 37;
 
 proptest! {
     #[test]
-    fn records_round_trip_within_len_max(record in any_record()) {
+    fn records_round_trip_and_fit_their_estimated_maximum_size(record in any_record()) {
         let (key, value) = encoded(&record);
         let len_in_batch = RECORD_OVERHEAD + key.len() + value.as_ref().map_or(0, Vec::len);
         prop_assert!(len_in_batch <= record.len_max());

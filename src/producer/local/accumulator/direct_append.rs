@@ -29,8 +29,9 @@ pub(in crate::producer) struct DirectAppend {
 /// encoding buffer is not counted against `buffer.memory`.
 pub(in crate::producer) const DIRECT_APPEND_MAX: usize = MAPPED_APPEND_MAX as usize;
 
-/// Exponential backoff after a failed direct append. On a partition that requires syncs every attempt fails, and
-/// encoding each record twice would waste time. On other partitions, the next attempt usually succeeds.
+/// Exponential backoff for the fast path that appends a record without batching. On a partition that requires fsyncs,
+/// the fast path always fails, and trying it would encode every record twice. On other partitions, a failure is usually
+/// temporary.
 #[derive(Debug, Default)]
 pub(super) struct DirectAppendBackoff {
     /// Number of records that take the batching path before the next attempt.

@@ -124,4 +124,4 @@ impl PartitionQueue {
 
 /// The timeout message for an expired batch that has no known write error.
 const DELIVERY_TIMEOUT_MESSAGE: &str =
-    "the batch was not written within delivery.timeout.ms; if its write has begun it may be in the log";
+    "the batch was not written within delivery.timeout.ms; if the write had already started, it may be in the log";

@@ -147,8 +147,10 @@ impl PartitionQueue {
         Some(pending)
     }
 
-    /// Appends a batch to the log, splitting it if it is too large. After an error, either only the parts recorded in
-    /// its split progress are in the log, or the result is unknown and the log accepts no further appends.
+    /// Appends a batch to the log, splitting it if it is too large.
+    ///
+    /// After an error, one of two things holds. Either the log contains exactly the parts that `pending.split_progress`
+    /// records as written, or the outcome is unknown and the log accepts no further appends.
     fn append(
         &self,
         core: &ProducerCore,
