@@ -302,6 +302,10 @@ impl DiskFile for FaultyFile {
         self.file.drop_cache()
     }
 
+    fn matches_device(&self, range: std::ops::Range<u64>) -> bool {
+        self.file.matches_device(range)
+    }
+
     fn as_file(&self) -> &File {
         self.file.as_file()
     }
