@@ -101,6 +101,8 @@ pub mod producer;
 pub mod queue;
 mod record;
 mod schedule;
+#[cfg(test)]
+mod search_size;
 mod segment;
 pub mod serialization;
 #[cfg(feature = "server")]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// Modules by layer. A module may use lower layers, but not the other modules of its own layer.
 const LEVELS: &[&[&str]] = &[
-    &["client", "clock", "config", "error", "sync", "types"],
+    &["client", "clock", "config", "error", "search_size", "sync", "types"],
     &["primitive", "record", "sys", "wait"],
     &["assignor", "segment", "serialization"],
     &["log"],
@@ -25,6 +25,7 @@ const BASE_LAYER: &[(&str, &[&str])] = &[
     ("clock", &["types"]),
     ("config", &["client", "error", "sync", "types"]),
     ("error", &["types"]),
+    ("search_size", &[]),
     ("sync", &[]),
     ("types", &[]),
 ];
