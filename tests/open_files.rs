@@ -5,20 +5,28 @@
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
 #![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
+#[path = "../src/search_size.rs"]
+mod search_size;
+
 use std::fs;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use search_size::search_size;
 use thalweg::{
     Broker, BrokerConfig, Durability, Fetched, ProducerConfig, ProducerRecord, ReadMode, TopicConfig, TopicPartition,
 };
 
-const PARTITIONS: i32 = 300;
 const FEW: usize = 8;
 
 /// Serializes the tests, which count the descriptors and maps of the process.
 static PROCESS: Mutex<()> = Mutex::new(());
+
+/// Returns the number of partitions, which exceeds every limit that the tests set.
+fn partitions() -> i32 {
+    search_size(70, 300)
+}
 
 fn lock_process() -> MutexGuard<'static, ()> {
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
@@ -60,7 +68,7 @@ fn append_to_all(broker: &Broker, round: usize) {
     let send = |partition| {
         producer.send(ProducerRecord::new("t", &value(partition, round)).partition(partition).timestamp(1)).unwrap()
     };
-    let sent: Vec<_> = (0..PARTITIONS).map(send).collect();
+    let sent: Vec<_> = (0..partitions()).map(send).collect();
     for ack in sent {
         drop(ack.wait().unwrap());
     }
@@ -79,7 +87,7 @@ fn assert_values(fetched: &Fetched, partition: i32, rounds: usize) {
 }
 
 fn read_all(broker: &Broker, rounds: usize) {
-    for partition in 0..PARTITIONS {
+    for partition in 0..partitions() {
         assert_values(&fetch(broker, partition), partition, rounds);
     }
 }
@@ -94,7 +102,7 @@ fn many_partitions_stay_within_open_file_and_map_limits() {
     let _guard = lock_process();
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), small_limits()).unwrap();
-    broker.create_topic("t", PARTITIONS, config_of_topic()).unwrap();
+    broker.create_topic("t", partitions(), config_of_topic()).unwrap();
     for round in 0..5 {
         append_to_all(&broker, round);
         read_all(&broker, round + 1);
@@ -102,7 +110,7 @@ fn many_partitions_stay_within_open_file_and_map_limits() {
         assert!(broker.stats().open_files <= 2 * FEW, "{}", broker.stats());
     }
     let segments = broker.stats().segments;
-    assert!(segments >= 2 * PARTITIONS as usize, "{segments}");
+    assert!(segments >= 2 * partitions() as usize, "{segments}");
     broker.close().unwrap();
     assert_eq!(handles(dir.path()), 0);
 
@@ -127,17 +135,17 @@ fn fetched_slices_stay_readable_after_their_segments_are_evicted_from_mmap_cache
     let _guard = lock_process();
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), small_limits()).unwrap();
-    broker.create_topic("t", PARTITIONS, config_of_topic()).unwrap();
+    broker.create_topic("t", partitions(), config_of_topic()).unwrap();
     for round in 0..3 {
         append_to_all(&broker, round);
     }
     broker.close().unwrap();
 
     let broker = Broker::open_with(dir.path(), small_limits()).unwrap();
-    let held: Vec<_> = (0..PARTITIONS).map(|partition| fetch(&broker, partition)).collect();
+    let held: Vec<_> = (0..partitions()).map(|partition| fetch(&broker, partition)).collect();
     let bytes: Vec<Vec<u8>> = held.iter().map(|fetched| fetched.slices().flatten().collect()).collect();
     read_all(&broker, 3);
-    assert!(maps(dir.path()) >= PARTITIONS as usize, "held segments should stay mapped");
+    assert!(maps(dir.path()) >= partitions() as usize, "held segments should stay mapped");
     assert!(broker.stats().mapped_segments <= 2 * FEW, "the cache should have evicted its own references");
     append_to_all(&broker, 3);
     read_all(&broker, 4);
@@ -158,7 +166,7 @@ fn pread_mode_stays_within_open_file_limit() {
     let dir = memory_dir();
     let config = || small_limits().max_mapped_segments(1024).read_mode(ReadMode::Pread);
     let broker = Broker::open_with(dir.path(), config()).unwrap();
-    broker.create_topic("t", PARTITIONS, config_of_topic()).unwrap();
+    broker.create_topic("t", partitions(), config_of_topic()).unwrap();
     for round in 0..3 {
         append_to_all(&broker, round);
         read_all(&broker, round + 1);
@@ -169,7 +177,7 @@ fn pread_mode_stays_within_open_file_limit() {
     assert_eq!(handles(dir.path()), 0);
 
     let broker = Broker::open_with(dir.path(), config()).unwrap();
-    let held: Vec<_> = (0..PARTITIONS).map(|partition| fetch(&broker, partition)).collect();
+    let held: Vec<_> = (0..partitions()).map(|partition| fetch(&broker, partition)).collect();
     assert!(
         (1..=2 * FEW).contains(&handles(dir.path())),
         "fetched data must hold no descriptor: {}",
@@ -215,7 +223,7 @@ fn reads_fall_back_to_pread_when_mmap_fails() {
     let pages: u64 = fs::read_to_string("/proc/self/statm").unwrap().split(' ').next().unwrap().parse().unwrap();
     let limited = RlimitGuard::to(Resource::As, pages * rustix::param::page_size() as u64 + (2000 << 20)); // leaves space for thread stacks
     broker
-        .create_topic("t", PARTITIONS, TopicConfig::new().durability(Durability::Os).segment_bytes((1 << 31) - 1))
+        .create_topic("t", partitions(), TopicConfig::new().durability(Durability::Os).segment_bytes((1 << 31) - 1))
         .unwrap();
     for round in 0..2 {
         append_to_all(&broker, round);
@@ -245,7 +253,7 @@ fn many_partitions(mode: ReadMode) {
     let _limited = RlimitGuard::to(Resource::Nofile, 64);
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), BrokerConfig::new().read_mode(mode)).unwrap(); // uses a quarter of the limit, but at least 16
-    broker.create_topic("t", PARTITIONS, config_of_topic().durability(Durability::Interval)).unwrap();
+    broker.create_topic("t", partitions(), config_of_topic().durability(Durability::Interval)).unwrap();
     for round in 0..3 {
         append_to_all(&broker, round);
         read_all(&broker, round + 1);

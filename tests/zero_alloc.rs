@@ -6,11 +6,15 @@
 #![cfg(all(unix, not(thalweg_portable)))]
 #![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
+#[path = "../src/search_size.rs"]
+mod search_size;
+
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::hint::black_box;
 use std::time::Duration;
 
+use search_size::search_size;
 use thalweg::serialization::{BytesDeserializer, LongSerializer, StringDeserializer, StringSerializer};
 use thalweg::{
     AutoOffsetReset, Broker, Compression, ConsumerConfig, Durability, FetchOptions, Partition, ProducerConfig,
@@ -172,10 +176,10 @@ fn reading_uncompressed_batches_allocates_nothing() {
     let expected = scan(&topic.partition, 32 << 10); // opens the segments
     assert_eq!((expected.records, expected.headers), (RECORDS, RECORDS / 2));
     assert_eq!(expected.bytes, RECORDS * VALUE.len() + RECORDS / 2 * 3);
-    let mut fetches = 0;
+    let (rounds, mut fetches) = (search_size(1, 6), 0);
     for max_bytes in [0, 32 << 10, 600 << 10, 1 << 20] {
         let allocated = allocated_by(|| {
-            for _ in 0..6 {
+            for _ in 0..rounds {
                 let seen = scan(&topic.partition, max_bytes);
                 fetches += seen.fetches;
                 assert_eq!(ScanTotals { fetches: expected.fetches, ..seen }, expected);
@@ -185,7 +189,7 @@ fn reading_uncompressed_batches_allocates_nothing() {
         let allocated = allocated_by(|| assert_eq!(scan_batches(&topic.partition, max_bytes).records, RECORDS));
         assert_eq!(allocated, NOTHING, "batch by batch, in fetches of {max_bytes} bytes");
     }
-    assert!(fetches > 3000, "{fetches}");
+    assert!(fetches > 500 * rounds, "{fetches}");
 }
 
 #[test]
@@ -507,10 +511,11 @@ fn producer_memory_is_independent_of_unused_partitions() {
         producer.close().unwrap();
         allocated.bytes
     };
-    for (topic, partitions) in [("narrow", 10), ("wide", 1000)] {
+    let many = search_size(200, 1000);
+    for (topic, partitions) in [("narrow", 10), ("wide", many)] {
         broker.create_topic(topic, partitions, TopicConfig::new().durability(Durability::Os)).unwrap();
         first_record(topic); // opens the log
     }
     let (narrow, wide) = (first_record("narrow"), first_record("wide"));
-    assert!(wide < narrow + 1000, "{narrow} bytes with 10 partitions, {wide} with 1000");
+    assert!(wide < narrow + many as usize, "{narrow} bytes with 10 partitions, {wide} with {many}");
 }

@@ -14,6 +14,7 @@ use thalweg::{
     TopicConfig,
 };
 
+use crate::search_size::search_size;
 use crate::share::delivery;
 use crate::support::{
     SimulatedBroker, TestDir, WakeCounter, eventually, no_fsync, open, open_read_only, ready, send_each, tp,
@@ -432,7 +433,9 @@ fn cut_everywhere(omitted_sync: Option<SyncPoint>) -> Result<(), String> {
         disk.operations()
     });
     let seeds = if is_long { 12 } else { 2 };
-    for at in (from..=returned[2]).rev() {
+    // A negative control stops at its first failure, which a stride could miss.
+    let stride = if omitted_sync.is_some() { 1 } else { search_size(7, 1) };
+    for at in (from..=returned[2]).rev().step_by(stride) {
         let some = (0..seeds).map(|seed| (Survival::Some, seed + 100 * at as u64));
         for (survival, seed) in some.chain([(Survival::Nothing, 0), (Survival::Everything, 0)]) {
             let (cut, after) = (Cut { at, survival, seed }, tempfile::tempdir().unwrap());

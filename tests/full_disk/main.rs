@@ -8,6 +8,8 @@
 
 mod queue;
 mod queue_space;
+#[path = "../../src/search_size.rs"]
+mod search_size;
 mod small;
 mod soak;
 

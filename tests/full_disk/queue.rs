@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord};
 
+use crate::search_size::search_size;
 use crate::small::{FileSystem, SmallFileSystem};
 
 #[test]
 fn backlog_on_full_disk_drains_after_restart() {
-    for kind in [FileSystem::Tmpfs, FileSystem::Ext4, FileSystem::Xfs] {
+    for kind in [FileSystem::Tmpfs, FileSystem::Ext4, FileSystem::Xfs].into_iter().take(search_size(1, 3)) {
         match SmallFileSystem::mount(kind) {
             Ok(disk) => fill_and_drain(&disk, kind),
             Err(reason) => println!("skipped: {kind:?} cannot be mounted here: {reason}"),

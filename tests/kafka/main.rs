@@ -8,6 +8,8 @@
 mod cleaned;
 mod codecs;
 mod compare;
+#[path = "../../src/search_size.rs"]
+mod search_size;
 
 mod assignors;
 mod codec_fixtures;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::cleaned;
 use crate::compare::{Listing, Row, compare, is_codec_left_out, listed, read};
+use crate::search_size::search_size;
 use thalweg::{
     AutoOffsetReset, Broker, BrokerConfig, ConsumerConfig, FetchOptions, Fetcher, IsolationLevel, Offset, Partition,
     ProducerConfig, ProducerRecord, Records, RepairOptions, TopicPartition, repair,
@@ -88,8 +89,9 @@ fn reads_from_every_offset_return_same_records_as_kafkas_consumer() {
     for first in [0, 1, 40, 80] {
         let broker = Broker::open(dir.path()).unwrap();
         for (name, listed) in &listed {
-            for (offset, level) in
-                (listed.log_start + first..listed.high_watermark).flat_map(|at| LEVELS.map(|level| (at, level)))
+            for (offset, level) in (listed.log_start + first..listed.high_watermark)
+                .step_by(search_size(7, 1))
+                .flat_map(|at| LEVELS.map(|level| (at, level)))
             {
                 let mut expected = listed.expected(level);
                 expected.retain(|row| offset <= row.0);

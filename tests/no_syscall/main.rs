@@ -14,6 +14,8 @@
 
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 mod restricted_host;
+#[path = "../../src/search_size.rs"]
+mod search_size;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -28,10 +30,10 @@ use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
+use search_size::search_size;
 use thalweg::{Broker, Durability, FetchOptions, Fetched, Offset, Partition, ProducerConfig, ProducerRecord};
 use thalweg::{TopicConfig, TopicPartition};
 
-const FETCHES: usize = 100_000;
 const SEGMENT_BYTES: u64 = 64 << 10;
 const CASE: &str = "THALWEG_TEST_CASE";
 const DIRECTORY: &str = "THALWEG_TEST_DIRECTORY";
@@ -148,11 +150,12 @@ fn run_case(case: &str, partition: &Arc<Partition>) {
     match case {
         "fetch" => run_in_strict_mode(|count| (0..count).for_each(|number| assert!(has_records(&fetch(number))))),
         "future" => {
+            let measured = measured_fetches();
             let new_future = |number| partition.fetch_async(offset(number), &options);
             let (mut warm, mut futures): (Vec<_>, Vec<_>) =
-                ((0..3000).map(new_future).collect(), (0..FETCHES).map(new_future).collect());
+                ((0..3000).map(new_future).collect(), (0..measured).map(new_future).collect());
             run_in_strict_mode(|count| {
-                let futures = if count == FETCHES { &mut futures } else { &mut warm };
+                let futures = if count == measured { &mut futures } else { &mut warm };
                 for future in futures {
                     let polled = Pin::new(future).poll(&mut Context::from_waker(Waker::noop()));
                     let Poll::Ready(Ok(fetched)) = polled else { panic!("the fetch should complete immediately") };
@@ -206,12 +209,18 @@ fn is_right(offset: Offset, record: &thalweg::Record<'_>) -> bool {
     record.offset() == offset && record.value().is_some_and(|value| value.iter().all(|byte| *byte == offset as u8))
 }
 
+/// Returns the number of fetches in strict mode. It differs from the number in the warm-up.
+fn measured_fetches() -> usize {
+    search_size(5000, 100_000)
+}
+
 /// Runs `work` once to warm up and once in strict mode. Prints the result and exits the thread.
 fn run_in_strict_mode(mut work: impl FnMut(usize)) {
+    let measured = measured_fetches(); // reads the environment, which may allocate
     work(3000);
     let before = ALLOCATIONS.get();
     enter_strict_mode();
-    work(FETCHES);
+    work(measured);
     let is_clean = ALLOCATIONS.get() == before;
     exit_thread_with(if is_clean { "silent, 0 allocations\n" } else { "silent, but it allocates\n" });
 }

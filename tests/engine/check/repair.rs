@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use thalweg::{Broker, ErrorKind, FetchOptions, Offset, RepairOptions, RepairReport, Severity, repair, verify};
 
+use crate::search_size::search_size;
 use crate::support::{TestDir, consumer, no_fsync, send_each, tp};
 
 mod drop_batches;
@@ -146,7 +147,7 @@ fn repair_with_cut_damage_truncates_log_at_corrupt_batch_and_quarantines_rest() 
 #[test]
 fn repair_with_cut_damage_keeps_all_records_before_the_corrupt_batch() {
     let options = RepairOptions::new().cut_damage(true);
-    for segment in 0..8 {
+    for segment in (0..8).step_by(search_size(7, 1)) {
         for byte in [7, 11, 16, 30, 98 * 3 + 8, 98 * 7 - 1] {
             let store = store();
             let Some(log) = logs(&store).get(segment).cloned() else { continue };

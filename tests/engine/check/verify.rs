@@ -10,6 +10,7 @@ use thalweg::{
     verify,
 };
 
+use crate::search_size::search_size;
 use crate::support::{TestDir, no_fsync, open, producer, send_each};
 
 const LOG: &str = "00000000000000000000.log";
@@ -110,7 +111,7 @@ fn verify_detects_every_bit_flip_in_segment() {
     let logs = files(&store, ".log");
     for log in [&logs[0], &logs[2], logs.last().unwrap()] {
         let good = fs::read(log).unwrap();
-        for byte in (0..good.len()).filter(|byte| byte % 7 == 0 || *byte < 62) {
+        for byte in (0..good.len()).filter(|byte| byte % search_size(37, 7) == 0 || *byte < 62) {
             let mut bad = good.clone();
             bad[byte] ^= 1 << (byte % 8);
             fs::write(log, &bad).unwrap();
@@ -446,7 +447,7 @@ fn verify_live_reports_nothing_during_concurrent_compaction() {
     let (producer, is_over) = (producer(&broker), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            for round in 0..30 {
+            for round in 0..search_size(10, 30) {
                 for key in 0..200_u8 {
                     let (key, value) = ([key], [round; 50]);
                     producer.send(ProducerRecord::new("t", &value).key(&key)).unwrap().detach();

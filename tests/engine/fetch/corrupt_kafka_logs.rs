@@ -12,6 +12,8 @@ use thalweg::{
     Broker, BrokerConfig, FetchOptions, IsolationLevel, Offset, Partition, ReadMode, ReadOnlyBroker, TopicPartition,
 };
 
+use crate::search_size::search_size;
+
 struct Rng(u64);
 
 impl Rng {
@@ -128,7 +130,7 @@ fn read_in_every_mode(partition: &Partition, what: &str) -> Vec<ReadOutcome> {
     for level in [IsolationLevel::ReadUncommitted, IsolationLevel::ReadCommitted] {
         for max_bytes in [0, 1 << 20] {
             let options = FetchOptions::new().isolation_level(level).max_bytes(max_bytes);
-            for offset in (start..=end).step_by(1 + (end - start) as usize / 5) {
+            for offset in (start..=end).step_by(1 + (end - start) as usize / search_size(2, 5)) {
                 let (decoded, borrowed) =
                     (read(partition, offset, &options, false), read(partition, offset, &options, true));
                 assert_eq!(decoded.1, borrowed.1, "{what} at {offset} {options:?}");
@@ -144,7 +146,7 @@ fn read_in_every_mode(partition: &Partition, what: &str) -> Vec<ReadOutcome> {
 #[test]
 fn reads_of_corrupted_kafka_logs_terminate_with_same_results_in_mmap_and_pread_modes() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(15, |rounds| rounds.parse().unwrap());
+    let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(2, 15), |rounds| rounds.parse().unwrap());
     let (done, is_done) = channel();
     std::thread::spawn(move || {
         let mut rng = Rng(seed * 7919 + 999);

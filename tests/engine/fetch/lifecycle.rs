@@ -15,6 +15,8 @@ use thalweg::{
     ProducerRecord, ReadMode, ReadOnlyBroker, TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
+
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn dir() -> tempfile::TempDir {
@@ -263,9 +265,9 @@ fn read_only_fetch_fails_when_topic_is_recreated() {
 fn append_wakes_only_fetches_waiting_on_its_partition_among_thousands() {
     let dir = dir();
     let broker = Broker::open(dir.path()).unwrap();
-    const COUNT: i32 = 2_000;
-    broker.create_topic("t", COUNT, fast()).unwrap();
-    let partitions: Vec<Arc<Partition>> = (0..COUNT).map(|number| broker.partition(&tp(number)).unwrap()).collect();
+    let count: i32 = search_size(200, 2_000);
+    broker.create_topic("t", count, fast()).unwrap();
+    let partitions: Vec<Arc<Partition>> = (0..count).map(|number| broker.partition(&tp(number)).unwrap()).collect();
     let counts = Arc::new(CountingWaker(AtomicUsize::new(0)));
     let waker = Waker::from(Arc::clone(&counts));
     let mut futures: Vec<_> = partitions.iter().map(|partition| partition.fetch_async(0, &wait(3_600_000))).collect();
@@ -277,16 +279,16 @@ fn append_wakes_only_fetches_waiting_on_its_partition_among_thousands() {
     let all = Arc::new(CountingWaker(AtomicUsize::new(0)));
     let mut future = fetcher.fetch_async();
     assert!(poll(&mut future, &Waker::from(Arc::clone(&all))).is_pending());
-    send(&broker, COUNT - 1, 1);
+    send(&broker, count - 1, 1);
     assert_eq!((counts.0.load(Ordering::SeqCst), all.0.load(Ordering::SeqCst)), (1, 1));
     let Poll::Ready(results) = poll(&mut future, &waker) else { panic!("the fetch should be ready") };
-    assert_eq!(results.len(), COUNT as usize);
+    assert_eq!(results.len(), count as usize);
     drop(future);
     for partition in &partitions {
         fetcher.seek(partition.name(), 0).unwrap();
     }
     broker.close().unwrap();
-    assert_eq!(counts.0.load(Ordering::SeqCst), COUNT as usize);
+    assert_eq!(counts.0.load(Ordering::SeqCst), count as usize);
     let ready = |future: &mut _| matches!(poll(future, &waker), Poll::Ready(_));
     assert!(futures.iter_mut().all(ready));
 }

@@ -12,6 +12,8 @@ use thalweg::{
     Partition, ProducerConfig, ProducerRecord, ReadMode, TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
+
 fn dir() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap()
@@ -310,7 +312,7 @@ fn malformed_record_headers_are_detected_even_in_record_below_fetch_offset() {
 #[test]
 fn read_apis_agree_on_mutated_batches_with_valid_checksum() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(15, |rounds| rounds.parse().unwrap());
+    let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(5, 15), |rounds| rounds.parse().unwrap());
     let step = std::env::var("THALWEG_TEST_STEP").map_or(5, |step| step.parse().unwrap());
     let mut rng = Rng(seed * 7919 + 12345);
     let codecs = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
@@ -358,7 +360,7 @@ fn read_apis_agree_on_mutated_batches_with_valid_checksum() {
 #[test]
 fn read_apis_agree_on_randomly_corrupted_files() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(25, |rounds| rounds.parse().unwrap());
+    let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(8, 25), |rounds| rounds.parse().unwrap());
     let mut rng = Rng(seed * 7919 + 54321);
     for round in 0..rounds {
         let (dir, log) = create_log([Compression::None, Compression::Lz4][round % 2], 6);

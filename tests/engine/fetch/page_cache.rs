@@ -10,6 +10,8 @@ use thalweg::{
     TopicPartition,
 };
 
+use crate::search_size::search_size;
+
 fn tp() -> TopicPartition {
     TopicPartition::new("t", 0)
 }
@@ -110,7 +112,10 @@ fn fetch_causes_no_disk_read_when_is_cached_returns_true() {
         (500_000, 1),
         (500_000, 500_200),
         (900_000, 1 << 20),
-    ] {
+    ]
+    .into_iter()
+    .step_by(search_size(3, 1))
+    {
         wrong.extend(check_cached_fetch(batch, bytes).err());
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

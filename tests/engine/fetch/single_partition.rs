@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use thalweg::{BrokerConfig, ErrorKind, FetchOptions, Fetched, Fetcher, Offset, Partition, TopicConfig};
 
+use crate::search_size::is_full_search;
 use crate::support::{SimulatedBroker, WakeCounter, pending_fetch, ready, send_batch, tp};
 
 /// The end offset and size of each batch in the log. The batches hold offsets 0-9, 10-19 and 20-29.
@@ -201,7 +202,9 @@ fn check_all(segments: usize, crosses_segments: bool) {
             }
             let config = BrokerConfig::new().fetch_cross_segments(crosses_segments);
             let table = TestLog::new(segments, config, high_watermark, log_start);
-            for offset in -1..=31 {
+            for offset in
+                (-1..=31).filter(|offset| is_full_search() || [-1, 0, 9, 10, 15, 19, 20, 29, 30, 31].contains(offset))
+            {
                 for cap in [0, 1, 999, 1000, 1001, 1999, 2000, 4999, 5000, 6000, 6999, 7000, usize::MAX] {
                     for is_first in [true, false] {
                         let one_segment = segments == 2 && !crosses_segments;

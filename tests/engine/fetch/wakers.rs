@@ -14,6 +14,8 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
+
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn dir() -> tempfile::TempDir {
@@ -280,14 +282,14 @@ fn dropped_fetch_futures_leak_no_memory() {
         fetcher.add(Arc::clone(partition), 0).unwrap();
     }
     let mut before = 0;
-    for round in 0..300_000 {
+    for round in 0..search_size(60_000, 300_000) {
         let mut future = partitions[0].fetch_async(0, &wait(3_600_000));
         assert!(poll(&mut future, Waker::noop()).is_pending());
         drop(future);
         let mut future = fetcher.fetch_async();
         assert!(poll(&mut future, Waker::noop()).is_pending());
         drop(future);
-        if round == 20_000 {
+        if round == search_size(10_000, 20_000) {
             before = rss_kib();
         }
     }
@@ -341,7 +343,10 @@ fn huge_max_wait_neither_expires_nor_spins() {
             done.send(()).unwrap();
             (len, cpu_ticks() - begin)
         });
-        assert!(is_done.recv_timeout(Duration::from_millis(300)).is_err(), "{wait:?} expired immediately");
+        assert!(
+            is_done.recv_timeout(Duration::from_millis(search_size(150, 300))).is_err(),
+            "{wait:?} expired immediately"
+        );
         send(&broker, 0);
         let (len, ticks) = thread.join().unwrap();
         assert!(0 < len && ticks < 10, "{wait:?} used {ticks} hundredths of a second of CPU time");
@@ -349,7 +354,10 @@ fn huge_max_wait_neither_expires_nor_spins() {
         let (waker, woken) = channel_waker();
         let mut future = partitions[0].fetch_async(1, &FetchOptions::new().max_wait(wait));
         assert!(poll(&mut future, &waker).is_pending());
-        assert!(woken.recv_timeout(Duration::from_millis(100)).is_err(), "{wait:?} expired immediately");
+        assert!(
+            woken.recv_timeout(Duration::from_millis(search_size(30, 100))).is_err(),
+            "{wait:?} expired immediately"
+        );
         let mut short = partitions[0].fetch_async(1, &self::wait(50));
         assert!(poll(&mut short, &waker).is_pending());
         woken.recv_timeout(TIMEOUT).expect("the shorter wait should expire");

@@ -258,8 +258,8 @@ fn commit_retry_from_callback_does_not_block_poll() {
 
 #[test]
 fn close_waits_for_pending_commit_that_precedes_an_empty_one() {
-    let simulated = crate::support::Simulated::with_topic(1, thalweg::TopicConfig::new());
-    let mut consumer = crate::support::consumer(&simulated.broker, "g");
+    let simulated = SimulatedBroker::with_topic(1, thalweg::TopicConfig::new());
+    let mut consumer = consumer(&simulated.broker, "g");
     let pending = consumer.commit_async_offsets(&[(TopicPartition::new("t", 0), 0.into())]);
     consumer.commit_async_offsets(&[]).detach();
     assert!(pending.try_wait().is_none());

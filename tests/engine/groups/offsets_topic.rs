@@ -7,6 +7,7 @@ use std::time::Duration;
 use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{Broker, ErrorKind, FetchOptions, OffsetSpec, RepairOptions, TopicPartition};
 
+use crate::search_size::search_size;
 use crate::support::{
     SimulatedBroker, TestDir, consumer, eventually, no_fsync, open_read_only, poll_values, send_each, tp,
 };
@@ -208,7 +209,8 @@ fn first_group_join_costs_eight_fsyncs_and_recovers_from_power_cut_at_any_operat
     assert_eq!(syncs(&disk) - before, 8);
     consumer.commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
 
-    for at in first..=disk.operations() {
+    let last = disk.operations();
+    for at in (first..=last).filter(|at| (last - at).is_multiple_of(search_size(7, 1))) {
         for (survival, seed) in [(Survival::Nothing, 0), (Survival::Some, 1), (Survival::Some, 2), (Survival::Some, 3)]
         {
             let after = TestDir::new();

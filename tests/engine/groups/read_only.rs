@@ -10,6 +10,7 @@ use thalweg::{
     Broker, BrokerConfig, ConsumerConfig, ErrorKind, GroupProtocol, GroupState, Offset, ReadOnlyBroker, TopicPartition,
 };
 
+use crate::search_size::search_size;
 use crate::support::{TestDir, consumer, no_fsync, open_read_only, overwrite, poll_values, send_each, tp};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -166,9 +167,9 @@ fn read_only_broker_sees_complete_group_offsets_while_offsets_topic_is_compacted
                 last = committed(0);
             }
         });
-        for round in 2..200 {
+        for round in 2..search_size(50, 200) {
             commit_all(round);
-            if round % 40 == 0 {
+            if round % search_size(20, 40) == 0 {
                 broker.compact_now().unwrap();
             }
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use thalweg::simulation::{Background, SimulatedDisk};
 use thalweg::{Ack, Broker, BrokerConfig, Durability, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
+use crate::search_size::{is_full_search, search_size};
 use crate::support::{Watchdog, block_on};
 
 /// A waker that runs a closure once, on the thread that wakes it.
@@ -56,7 +57,8 @@ fn waker_of_ack_can_block_on_send_to_another_partition_without_deadlock() {
 #[test]
 fn ack_waiters_never_hang_during_topic_changes_and_close() {
     let _watchdog = Watchdog::new("ack_waiters_never_hang_during_topic_changes_and_close");
-    for round in 0..8 {
+    // The sample runs each of the four changes once.
+    for round in (0..8).filter(|round| is_full_search() || [0, 3, 5, 6].contains(round)) {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open_with(dir.path(), BrokerConfig::new().max_open_files(Some(1))).unwrap();
         let small = || TopicConfig::new().internal_segment_bytes(2000);
@@ -99,18 +101,18 @@ fn ack_waiters_never_hang_during_topic_changes_and_close() {
                     std::thread::yield_now();
                 }
             };
-            until(200);
+            until(search_size(50, 200));
             match round / 2 {
                 0 => {
                     for mode in [Durability::Os, Durability::Fsync, Durability::Interval, Durability::Fsync] {
                         broker.alter_topic("t", small().durability(mode)).unwrap();
-                        until(100);
+                        until(search_size(25, 100));
                     }
                 }
                 1 => {
                     broker.delete_topic("t").unwrap();
                     broker.create_topic("t", 8, small()).unwrap();
-                    until(100);
+                    until(search_size(25, 100));
                 }
                 2 => {
                     producer.lock().unwrap().take();
@@ -135,7 +137,7 @@ fn ack_waiters_never_hang_during_topic_changes_and_close() {
 #[test]
 fn ack_waker_can_drop_the_broker() {
     let _watchdog = Watchdog::new("dropping the broker inside a waker, during a group commit with another partition");
-    for _ in 0..20 {
+    for _ in 0..search_size(2, 20) {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         broker.create_topic("t", 8, TopicConfig::new()).unwrap();

@@ -4,7 +4,7 @@
 //!
 //! | variable | default | |
 //! |---|---|---|
-//! | `THALWEG_STRESS_ROUNDS` | 20 | rounds |
+//! | `THALWEG_STRESS_ROUNDS` | 6, or 20 in a full search | rounds |
 
 use std::future::Future;
 use std::io::Write;
@@ -16,6 +16,8 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use thalweg::{Broker, Compression, ErrorKind, Producer, ProducerConfig, ProducerRecord, TopicConfig};
+
+use crate::search_size::search_size;
 
 const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
 const THREADS: u64 = 8;
@@ -49,7 +51,7 @@ struct Counts {
 
 #[test]
 fn every_send_completes_and_all_buffer_memory_is_released_under_random_load() {
-    let rounds: u64 = std::env::var(ROUNDS).map_or(20, |rounds| rounds.parse().unwrap());
+    let rounds: u64 = std::env::var(ROUNDS).map_or(search_size(6, 20), |rounds| rounds.parse().unwrap());
     let counts = Arc::new(Counts::default());
     for seed in 0..rounds {
         let (ended, has_ended) = channel::<()>();

@@ -7,6 +7,7 @@ use thalweg::{
     RecordMetadata, TimestampType, TopicCompression, TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
 use crate::support::{TestDir, block_on, eventually, no_fsync, tp};
 
 /// Returns the number of records in each batch of partition `number`.
@@ -273,7 +274,7 @@ fn partition_writer_evicts_oldest_records_at_store_limit() {
 /// may succeed after it.
 #[test]
 fn partition_writer_appends_that_fail_during_shutdown_are_not_in_the_log() {
-    for round in 0..20 {
+    for round in 0..search_size(4, 20) {
         let store = TestDir::new();
         let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
         let mut writer = broker.partition_writer(&tp(0)).unwrap();

@@ -13,6 +13,7 @@ use thalweg::{
     TopicPartition, typed,
 };
 
+use crate::search_size::search_size;
 use crate::support::{TestDir, block_on};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -137,7 +138,8 @@ fn jobs_with_same_key_run_in_order_one_at_a_time() {
     let broker = store.open();
     let config = QueueConfig::new().one_at_a_time_by_key().first_retry_after(Duration::from_millis(1)).tries(3);
     let queue = broker.queue_with("mails", config).unwrap();
-    let jobs: Vec<_> = (0..1000).map(|number| (format!("key {}", number % 10), number.to_string())).collect();
+    let per_key: u32 = search_size(30, 100);
+    let jobs: Vec<_> = (0..10 * per_key).map(|number| (format!("key {}", number % 10), number.to_string())).collect();
     let records = jobs.iter().map(|(key, value)| ProducerRecord::new("mails", value).key(key));
     queue.producer().send_all(records).unwrap().wait().unwrap();
     let (running, most, done) = (Mutex::new(HashMap::new()), AtomicUsize::new(0), Mutex::new(HashMap::new()));
@@ -160,11 +162,11 @@ fn jobs_with_same_key_run_in_order_one_at_a_time() {
     assert!(most.into_inner() > 1, "jobs with different keys should overlap");
     let done = done.into_inner().unwrap();
     for key in (0..10).filter(|key| *key != 4) {
-        let expected: Vec<_> = (0..100).map(|number| 10 * number + key).collect();
+        let expected: Vec<_> = (0..per_key).map(|number| 10 * number + key).collect();
         assert_eq!(done[format!("key {key}").as_bytes()], expected);
     }
     let dead: Vec<_> = broker.dead_letters("mails").unwrap().iter().map(|letter| letter.offset).collect();
-    assert!(dead.iter().copied().eq((0..100).map(|number| 10 * number + 4)), "{dead:?}");
+    assert!(dead.iter().copied().eq((0..per_key).map(|number| i64::from(10 * number + 4))), "{dead:?}");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use thalweg::queue::{Delivery, Queue, QueueConfig, ShareConsumerConfig, ShareRec
 use thalweg::simulation::Background;
 use thalweg::{ProducerRecord, TopicPartition};
 
+use crate::search_size::search_size;
 use crate::share::delivery::{SECOND, SimulatedDir};
 use crate::support::{WakeCounter, block_on};
 
@@ -79,11 +80,12 @@ fn backlog_of_one_key_does_not_block_other_keys() {
     let broker = world.open();
     let group = ShareConsumerConfig::new().share_partition_max_waiting_records(100);
     let queue = broker.queue_with("q", QueueConfig::new().group(group).one_at_a_time_by_key()).unwrap();
-    push_keyed(&queue, ["a", "b"].into_iter().cycle().take(2000).chain(["c"; 2000]).chain(["d"]));
+    let len: i64 = search_size(400, 2000);
+    push_keyed(&queue, ["a", "b"].into_iter().cycle().take(len as usize).chain(vec!["c"; len as usize]).chain(["d"]));
     let running = [(); 4].map(|()| take(&queue));
-    assert_eq!(running.each_ref().map(|job| job.offset()), [0, 1, 2000, 4000]);
+    assert_eq!(running.each_ref().map(|job| job.offset()), [0, 1, len, 2 * len]);
     assert!(try_take(&queue).is_none());
-    assert_eq!(queue.len().unwrap(), 4001);
+    assert_eq!(queue.len().unwrap(), 2 * len as u64 + 1);
     // Retention must keep the blocked jobs, and a restart must restore their order.
     let [_a, _b, _c, d] = running;
     d.accept().wait().unwrap();
@@ -91,14 +93,14 @@ fn backlog_of_one_key_does_not_block_other_keys() {
     broker.close().unwrap();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();
-    let mut next = [0, 1, 2000];
+    let mut next = [0, 1, len];
     while let Some(job) = try_take(&queue) {
         let key = usize::from(job.value()[0] - b'a');
         assert_eq!(job.offset(), next[key]);
         next[key] += if key == 2 { 1 } else { 2 };
         job.accept().detach();
     }
-    assert_eq!(next, [2000, 2001, 4000]);
+    assert_eq!(next, [len, len + 1, 2 * len]);
 }
 
 #[test]

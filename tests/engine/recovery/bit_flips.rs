@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Broker, ConsumerConfig, ErrorKind, FetchOptions, Partition, Result};
 
+use crate::search_size::search_size;
 use crate::support::{TestDir, consumer, no_fsync, poll_values, producer, send_each, tp};
 
 const LOG: &str = "00000000000000000000.log";
@@ -62,10 +63,11 @@ fn bit_flips_in_segment_files_never_yield_a_wrong_record() {
     logs.sort();
     assert!(logs.len() > 2);
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
+    let stride = search_size(29, 1); // coprime with every batch size
     let (mut found_on_open, mut found, mut harmless) = (0, 0, 0);
     for log in &logs {
         let good = fs::read(log).unwrap();
-        for byte in 0..good.len() {
+        for byte in (0..good.len()).filter(|byte| (good.len() - 1 - byte).is_multiple_of(stride)) {
             let mut bad = good.clone();
             bad[byte] ^= 1 << (byte % 8);
             fs::write(log, &bad).unwrap();
@@ -83,15 +85,19 @@ fn bit_flips_in_segment_files_never_yield_a_wrong_record() {
             fs::write(store.dir.path().join(".kafka_cleanshutdown"), "").unwrap();
         }
     }
-    assert!(found > 500 && found_on_open > 50, "{found} found by reading, {found_on_open} by opening");
-    assert!(harmless <= 4 * COUNT, "only flips in the leader epoch, 4 bytes per batch, may go undetected: {harmless}");
+    assert!(
+        found > 500 / stride && found_on_open > 50 / stride,
+        "{found} found by reading, {found_on_open} by opening"
+    );
+    let most = search_size(1, 4) * COUNT; // the stride hits at most one byte of each leader epoch
+    assert!(harmless <= most, "only flips in the leader epoch, 4 bytes per batch, may go undetected: {harmless}");
     println!("{found} flips found by reading, {found_on_open} by opening, {harmless} harmless");
 }
 
 #[test]
 fn corrupt_base_offset_is_detected_without_index_files() {
     for sealed in [false, true] {
-        for bit in 0..6 {
+        for bit in (0..6).step_by(search_size(5, 1)) {
             let store = TestDir::new();
             let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(3000).index_interval_bytes(1));
             send_each(&broker, (0..60).map(value));

@@ -6,6 +6,7 @@ use std::thread;
 
 use thalweg::{Broker, Error, ErrorKind, ProducerRecord, TopicConfig, TopicPartition};
 
+use crate::search_size::search_size;
 use crate::support::{TestDir, all_values, no_fsync, open, overwrite, producer, send_each, tp};
 
 const LOG: &str = "00000000000000000000.log";
@@ -189,7 +190,7 @@ fn torn_tail_of_any_length_is_truncated_and_reported() {
     let content = fs::read(store.file(LOG)).unwrap();
     let first = content.len() / 2; // approximate: the batch of "first" is one byte shorter than the other
     let first = (first - 2..first + 2).find(|at| content[at + 16] == 2 && content[at + 7] == 1).unwrap();
-    for len in first + 1..whole as usize {
+    for len in (first + 1..whole as usize).filter(|len| (whole as usize - 1 - len).is_multiple_of(search_size(5, 1))) {
         fs::write(store.file(LOG), &content[..len]).unwrap();
         fs::remove_file(store.file("thalweg-checkpoint")).unwrap(); // after a kill, no checkpoint would cover these bytes
         let broker = store.open_after_kill();

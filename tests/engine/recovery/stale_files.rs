@@ -8,6 +8,7 @@ use thalweg::fetch::OffsetSpec;
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{BrokerConfig, CleanupPolicy, ProducerRecord, TopicConfig};
 
+use crate::search_size::search_size;
 use crate::support::{TestDir, all_values, no_fsync, producer, send_each, tp};
 
 const CHECKPOINTS: [&str; 2] = ["thalweg-checkpoint", "thalweg-checkpoint.copy"];
@@ -176,9 +177,9 @@ fn dead_letter_topic_has_its_full_config_or_is_absent_after_power_cut_during_cre
     job.reject("invalid").wait().unwrap();
     Background::of(&broker).run_timers();
     let expected: TopicConfig = broker.topic("dlq.jobs").unwrap().config().clone();
-    for (at, survival) in
-        (first_operation..=disk.operations()).flat_map(|at| [(at, Survival::Nothing), (at, Survival::Entries)])
-    {
+    let last = disk.operations();
+    let cuts = (first_operation..=last).filter(|at| (last - at).is_multiple_of(search_size(5, 1)));
+    for (at, survival) in cuts.flat_map(|at| [(at, Survival::Nothing), (at, Survival::Entries)]) {
         let after = tempfile::tempdir().unwrap();
         disk.cut(&Cut { at, survival, seed: 0 }).write(&data, after.path()).unwrap();
         let reopened = SimulatedDisk::new().open_broker(after.path(), BrokerConfig::new()).unwrap();

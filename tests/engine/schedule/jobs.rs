@@ -6,6 +6,7 @@ use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
 use thalweg::{Broker, ReadOnlyBroker};
 
 use super::{HOUR_MS, Random, ScheduleFixture, config, now, run_due_timers, schedule, values};
+use crate::search_size::search_size;
 use crate::support::{HOUR, TestDir, no_fsync, tp};
 
 fn backlog(broker: &Broker) -> i64 {
@@ -16,7 +17,7 @@ fn backlog(broker: &Broker) -> i64 {
 /// yet.
 #[test]
 fn queue_backlog_counts_each_due_scheduled_job_exactly_once() {
-    for seed in 0..4 {
+    for seed in 0..search_size(1, 4) {
         let (mut random, mut world, mut jobs) = (Random(seed), ScheduleFixture::new(1, no_fsync()), Vec::new());
         drop(world.broker().queue("t").unwrap());
         for step in 0..120 {
@@ -121,7 +122,8 @@ fn power_cut_during_topic_deletion_leaks_no_record_to_recreated_topic() {
     schedule(world.broker(), "old", now(&world.disk) + HOUR_MS);
     let before = world.disk.operations();
     world.broker().delete_topic("t").unwrap();
-    for at in before..=world.disk.operations() {
+    let last = world.disk.operations();
+    for at in (before..=last).filter(|at| (last - at).is_multiple_of(search_size(5, 1))) {
         let (store, disk) = (TestDir::new(), SimulatedDisk::new());
         let after = store.dir.path().join("after");
         let cut = Cut { at, survival: Survival::Nothing, seed: 0 };

@@ -15,6 +15,7 @@ use thalweg::{
 };
 
 use crate::read_mode;
+use crate::search_size::search_size;
 use crate::support::{HOUR, TestDir, all_values, consumer, eventually, no_fsync, open, producer, tp};
 
 const SCHEDULE_TOPIC: &str = "__schedule";
@@ -177,7 +178,7 @@ fn damage(dir: &Path, slot: i64, at: usize) {
 #[test]
 fn open_reads_only_scheduled_records_due_in_the_current_hour() {
     let requested = std::env::var("THALWEG_SCHEDULED").ok();
-    let count: i64 = requested.as_ref().map_or(2000, |count| count.parse().unwrap());
+    let count: i64 = requested.as_ref().map_or(search_size(20, 2000), |count| count.parse().unwrap());
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
@@ -345,7 +346,7 @@ fn assert_all_sent(values: &[String], count: usize) -> usize {
 fn crash_during_delivery_duplicates_at_most_1000_records() {
     const COUNT: usize = 3500;
     let mut repeated = BTreeSet::new();
-    for steps in 0..9 {
+    for steps in 0..search_size(3, 9) {
         let mut world = ScheduleFixture::new(1, no_fsync());
         let (producer, at) = (producer(world.broker()), now(&world.disk) + 1000);
         for number in 0..COUNT {
@@ -388,7 +389,7 @@ fn power_cut_loses_no_scheduled_record() {
     assert_eq!(assert_all_sent(&values(world.broker()), COUNT), 0);
     let operations = world.disk.operations() - before;
     assert!(operations > 20, "{operations}");
-    let step = operations.div_ceil(12);
+    let step = operations.div_ceil(search_size(3, 12));
     for (seed, at) in (before..=before + operations).step_by(step).enumerate() {
         for survival in [Survival::Nothing, Survival::Everything] {
             let store = TestDir::new();
@@ -662,12 +663,12 @@ fn failed_sync_of_one_hour_of_schedule_does_not_block_records_due_in_other_hours
 /// A backup taken during delivery has each record, either in the schedule or in its topic.
 #[test]
 fn backup_contains_every_scheduled_record() {
-    const COUNT: usize = 3000;
+    let (count, backups) = search_size((1200, 2), (3000, 5));
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let (producer, start) = (producer(&broker), clock());
-    let scheduled = (0..COUNT).map(|number| {
+    let scheduled = (0..count).map(|number| {
         let value = number.to_string();
         producer.schedule(ProducerRecord::new("t", &value), start + number as i64 / 4).unwrap()
     });
@@ -676,14 +677,14 @@ fn backup_contains_every_scheduled_record() {
         ack.wait().unwrap();
     }
     let copies = TestDir::new();
-    for copy in 0..5 {
+    for copy in 0..backups {
         broker.checkpoint(copies.dir.path().join(copy.to_string())).unwrap();
     }
-    eventually("delivery of all records", || values(&broker).len() == COUNT);
-    for copy in 0..5 {
+    eventually("delivery of all records", || values(&broker).len() == count);
+    for copy in 0..backups {
         let broker = open(copies.dir.path().join(copy.to_string())).unwrap();
         eventually("delivery of all records in the backup", || {
-            values(&broker).into_iter().collect::<BTreeSet<_>>().len() == COUNT
+            values(&broker).into_iter().collect::<BTreeSet<_>>().len() == count
         });
     }
 }
@@ -783,7 +784,7 @@ impl Random {
 /// Defends D20.
 #[test]
 fn random_schedule_operations_deliver_exactly_the_due_records() {
-    for seed in 0..8 {
+    for seed in 0..search_size(1, 8) {
         random_schedule(seed, false);
         random_schedule(seed, true);
     }

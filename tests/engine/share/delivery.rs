@@ -16,6 +16,7 @@ use thalweg::{
     TopicPartition,
 };
 
+use crate::search_size::search_size;
 use crate::support::TestDir;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -103,7 +104,8 @@ pub(crate) fn dead_letters(broker: &Broker) -> Vec<(BTreeMap<String, String>, Ve
 fn eight_workers_process_each_record_once() {
     let store = TestDir::new();
     let broker = store.open();
-    fill(&broker, 10_000);
+    let count: i64 = search_size(2000, 10_000);
+    fill(&broker, count as usize);
     let jobs = jobs(&broker, config());
     let done = Mutex::new(Vec::new());
     thread::scope(|scope| {
@@ -112,7 +114,7 @@ fn eight_workers_process_each_record_once() {
                 jobs.work(|job| {
                     let mut done = done.lock().unwrap();
                     done.push(job.offset());
-                    if done.len() == 10_000 {
+                    if done.len() == count as usize {
                         let jobs = jobs.clone();
                         scope.spawn(move || jobs.close(60 * SECOND).unwrap());
                     }
@@ -123,9 +125,9 @@ fn eight_workers_process_each_record_once() {
     });
     let mut done = done.into_inner().unwrap();
     done.sort_unstable();
-    assert!(done.into_iter().eq(0..10_000));
+    assert!(done.into_iter().eq(0..count));
     let state = state(&broker);
-    assert_eq!((state.start, state.end, state.backlog, state.in_hand), (10_000, 10_000, Some(0), 0));
+    assert_eq!((state.start, state.end, state.backlog, state.in_hand), (count, count, Some(0), 0));
 }
 
 #[test]

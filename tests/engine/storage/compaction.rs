@@ -13,6 +13,7 @@ use thalweg::{
     ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
 use crate::support::{SimulatedBroker, TestDir, open, open_read_only, overwrite, tp};
 
 /// Returns a configuration that disables background compaction.
@@ -256,7 +257,7 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
     let config = compacted().cleanup_policy(CleanupPolicy::CompactAndDelete).retention(None);
     broker.create_topic("t", 1, config.clone()).unwrap();
     send(&broker, "t", 300);
-    let (ended, rounds) = (AtomicBool::new(false), 40);
+    let (ended, rounds) = (AtomicBool::new(false), search_size(15, 40));
     let is_running = || !ended.load(Ordering::Relaxed);
     let partition = broker.partition(&tp(0)).unwrap();
     thread::scope(|scope| {

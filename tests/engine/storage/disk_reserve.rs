@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, Severity, TopicConfig, verify};
 
+use crate::search_size::search_size;
 use crate::support::{Random, Watchdog, tp, values_by_offset};
 
 /// The reserve file is deleted, or replaced by a symlink, a larger file or a directory.
@@ -51,7 +52,7 @@ fn deleted_or_replaced_disk_space_reserve_file_does_not_prevent_open() {
 #[test]
 fn repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record() {
     let _watchdog = Watchdog::new("repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record");
-    for seed in 1..8u64 {
+    for seed in 1..search_size(2, 8u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
@@ -141,7 +142,7 @@ fn repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record()
 #[test]
 fn durable_records_survive_power_cuts_on_full_disk() {
     let _watchdog = Watchdog::new("durable_records_survive_power_cuts_on_full_disk");
-    for seed in 1..8u64 {
+    for seed in search_size(2..4, 1..8u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
@@ -156,7 +157,7 @@ fn durable_records_survive_power_cuts_on_full_disk() {
         disk.set_capacity(Some((100 << 10) + reserve));
         let mut sent: Vec<BTreeMap<i64, Vec<u8>>> = vec![BTreeMap::new(); 2];
         let (mut due, mut starts) = (vec![Vec::<(usize, i64)>::new(); 2], vec![Vec::<(usize, i64)>::new(); 2]);
-        for round in 0..5 {
+        for round in 0..search_size(3, 5) {
             {
                 let producer = broker.producer(ProducerConfig::new().retries(0).batch_size(0)).unwrap();
                 let mut rejected = 0;
@@ -211,7 +212,7 @@ fn durable_records_survive_power_cuts_on_full_disk() {
             let _ = Background::of(&broker).run();
         }
         let operations = disk.operations();
-        for number in 0..9 {
+        for number in 0..search_size(3, 9) {
             let at = 60 + random.below(operations - 60);
             let survival = [Survival::Nothing, Survival::Some, Survival::Entries][random.below(3)];
             let cut = Cut { at, survival, seed: random.next() };

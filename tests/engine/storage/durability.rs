@@ -13,6 +13,8 @@ use thalweg::{
     RecordMetadata, TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
+
 fn send(producer: &Producer, durability: Durability) -> thalweg::Result<RecordMetadata> {
     producer.send(ProducerRecord::new("t", "v").durability(durability))?.wait()
 }
@@ -271,7 +273,7 @@ fn recovery_trusts_unsynced_data_in_page_cache_only_if_machine_has_not_rebooted(
                 fetched.and_then(|fetched| fetched.decode(true)).is_ok_and(|records| !records.is_empty())
             })
         };
-        let seeds = if has_boot_id { 100 } else { 10_000 }; // stops at the first failing seed
+        let seeds = if has_boot_id { search_size(15, 100) } else { 10_000 }; // stops at the first failing seed
         assert_eq!((0..seeds).all(can_all_be_read), has_boot_id);
     }
 }

@@ -13,6 +13,7 @@ use thalweg::{
     Result, Severity, TopicConfig, repair, verify,
 };
 
+use crate::search_size::search_size;
 use crate::support::{Random, Watchdog, tp, values_before_error, values_by_offset};
 
 /// Sends records with mixed durability while the topic's settings change and the broker restarts. Then simulates power
@@ -21,7 +22,7 @@ use crate::support::{Random, Watchdog, tp, values_before_error, values_by_offset
 fn records_acknowledged_as_durable_survive_random_power_cuts() {
     let _watchdog = Watchdog::new("records_acknowledged_as_durable_survive_random_power_cuts");
     let mut error_counts: BTreeMap<String, usize> = BTreeMap::new();
-    for seed in 1..12u64 {
+    for seed in 1..search_size(3, 12u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");

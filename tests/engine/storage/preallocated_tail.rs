@@ -4,12 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBroker, Severity, TopicConfig, verify};
 
+use crate::search_size::search_size;
 use crate::support::{Random, Watchdog, tp, values_by_offset};
 
 /// A read-only broker follows the log while the writer extends and truncates the preallocated tail.
 #[test]
 fn concurrent_reader_never_sees_preallocated_tail() {
     let _watchdog = Watchdog::new("concurrent_reader_never_sees_preallocated_tail");
+    let count = search_size(40, 150);
     for preallocate in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
@@ -38,18 +40,18 @@ fn concurrent_reader_never_sees_preallocated_tail() {
                 }
             });
             let mut random = Random(7);
-            for _ in 0..150 {
+            for _ in 0..count {
                 let value = vec![b'x'; [20, 3000, 100_000, 240_000][random.below(4)]];
                 producer.send(ProducerRecord::new("t", &value)).unwrap().wait().unwrap();
             }
             stop.store(true, Ordering::Relaxed);
-            assert_eq!(reader.join().unwrap(), 150);
+            assert_eq!(reader.join().unwrap(), count);
         });
         let backup = dir.path().with_extension("backup");
         broker.checkpoint(&backup).unwrap();
         assert!(verify(&backup).unwrap().worst() < Some(Severity::Warning), "{}", verify(&backup).unwrap());
         let copy = Broker::open(&backup).unwrap();
-        assert_eq!(values_by_offset(&copy.partition(&tp(0)).unwrap()).len(), 150);
+        assert_eq!(values_by_offset(&copy.partition(&tp(0)).unwrap()).len() as i64, count);
         drop(copy);
         std::fs::remove_dir_all(&backup).unwrap();
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use thalweg::TopicConfig;
 use thalweg::{Broker, Durability, ErrorKind, FetchOptions, Offset, OffsetSpec, Partition, ProducerRecord};
 
+use crate::search_size::search_size;
 use crate::support::{TestDir, no_fsync, open_read_only, producer, send_each, tp};
 
 fn value(offset: Offset) -> Vec<u8> {
@@ -160,7 +161,10 @@ fn read_only_brokers_keep_up_with_continuously_writing_broker() {
                 })
             })
             .collect();
-        let end = append_and_retain(&broker, if durability == Durability::Os { 3000 } else { 500 });
+        let end = append_and_retain(
+            &broker,
+            if durability == Durability::Os { search_size(800, 3000) } else { search_size(100, 500) },
+        );
         done.store(true, Ordering::Release);
         for reader in readers {
             assert_eq!(reader.join().unwrap(), end);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
 use thalweg::{Ack, Broker, BrokerConfig, Durability, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig};
 
+use crate::search_size::search_size;
 use crate::support::{Watchdog, block_on, tp, values_by_offset};
 
 /// Returns whether a record either fails or survives a power cut, if its file handle is evicted before the sync and
@@ -62,7 +63,7 @@ fn topic_changed_to_fsync_durability_syncs_segment_before_evicting_its_file_hand
 fn failed_sync_in_group_commit_fails_only_its_partition() {
     const COUNT: i32 = 6;
     for kind in [OperationKind::Sync, OperationKind::SyncDir] {
-        for failing in 0..COUNT as usize + 1 {
+        for failing in (0..COUNT as usize + 1).step_by(search_size(3, 1)) {
             for by_flush in [true, false] {
                 let dir = tempfile::tempdir().unwrap();
                 let (data, after) = (dir.path().join("data"), dir.path().join("after"));
