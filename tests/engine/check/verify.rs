@@ -204,7 +204,10 @@ fn verify_notes_unknown_files_and_reports_missing_partition() {
     for (name, text) in [
         (root.join("letter.txt"), "this file or directory has a name that thalweg does not recognize"),
         (root.join("thalweg.tmp"), "a temporary file left by an interrupted write"),
-        (store.file("00000000000000000000.log.61.corrupt"), "4 bytes that recovery or repair removed from the log"),
+        (
+            store.file("00000000000000000000.log.61.corrupt"),
+            "this file holds 4 bytes that recovery or repair removed from the log",
+        ),
         (store.file("letter.swap"), "a temporary file left by an interrupted write or deletion"),
         (store.file("00000000000000000999.index"), "the index has no matching segment"),
         (store.file("notes"), "an unrecognized file"),
