@@ -1,5 +1,7 @@
 //! A stress test with a thousand waiting fetches and two appending threads, in which no wake-up may be lost.
 //!
+//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//!
 //! | variable | default | |
 //! |---|---|---|
 //! | `THALWEG_STRESS_ROUNDS` | 200000 | waits that must complete |
@@ -14,6 +16,9 @@
 
 #![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
 
+#[path = "../../src/search_size.rs"]
+mod search_size;
+
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io::Write;
@@ -25,6 +30,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use search_size::search_size;
 use thalweg::{
     Broker, Durability, FetchOptions, Fetched, Fetcher, Offset, Partition, Producer, ProducerConfig, ProducerRecord,
     TopicConfig, TopicPartition,
@@ -56,7 +62,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn concurrent_fetches_lose_no_wake_up() {
-    let waits: usize = std::env::var(ROUNDS).map_or(200_000, |waits| waits.parse().unwrap());
+    let waits: usize = std::env::var(ROUNDS).map_or(search_size(20_000, 200_000), |waits| waits.parse().unwrap());
     let rounds = waits.div_ceil(WAITERS);
     let memory = std::path::Path::new("/dev/shm");
     let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();

@@ -12,6 +12,7 @@ use thalweg::simulation::{Fault, OperationKind, SimulatedDisk, SyncPoint};
 use crate::case::{CaseOutcome, EIO, EMFILE, ENOSPC, ERRNOS, FaultCase};
 use crate::known_defects::{self, KNOWN_DEFECTS};
 use crate::scripts::{SCRIPTS, Script};
+use crate::search_size::search_size;
 use crate::session::FaultSession;
 use crate::watchdog::Watchdog;
 
@@ -62,7 +63,7 @@ pub(crate) fn measure(script: &'static Script) -> WorkloadSize {
     let steps = session.steps;
     // The `Debug` output is the only way to read a fault's countdown.
     let text = format!("{disk:?}");
-    let faults = &text[text.rfind("faults: Faults(").unwrap()..];
+    let faults = &text[text.rfind("faults: PendingFaults(").unwrap()..];
     let mut left = faults.split("after: ").skip(1).map(|rest| {
         let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
         UNREACHABLE_COUNTDOWN - digits.parse::<usize>().unwrap()
@@ -196,7 +197,7 @@ fn acknowledged_writes_survive_any_failed_disk_operation() {
         let mut cases = cases(script, &size);
         cases.retain(|case| case.to_string().contains(&only));
         if std::env::var(crate::LONG).unwrap_or_default().is_empty() && only.is_empty() && !is_all {
-            cases = cases.into_iter().step_by(5).collect();
+            cases = cases.into_iter().step_by(search_size(73, 5)).collect();
         }
         let outcomes = run(cases, usize::MAX);
         print_table(script, &size, &outcomes);
@@ -235,7 +236,8 @@ fn negative_control_omitting_an_fsync_is_detected() {
         let script = SCRIPTS.iter().find(|script| script.name == name).unwrap();
         let size = measure(script);
         let without_sync = |case| FaultCase { skipped_sync: Some(point), ..case };
-        let outcomes = run(sampled_cases(script, &size).into_iter().take(40).map(without_sync).collect(), usize::MAX);
+        let cases = sampled_cases(script, &size).into_iter().take(40).map(without_sync).collect();
+        let outcomes = run(cases, search_size(5, usize::MAX));
         let failures = outcomes.iter().filter_map(|(_, outcome)| outcome.as_ref().err());
         let failures: Option<&String> = failures.into_iter().find(|failures| failures.contains("survive"));
         println!("{point}: {} cases, {}", outcomes.len(), failures.map_or("nothing", |failures| failures));

@@ -1,6 +1,8 @@
 //! Disk failure tests. Each disk operation of a workload fails in turn, either once with various errors or permanently.
 //! Acknowledged data must remain, in the running broker, after a kill, and after a power cut.
 //!
+//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//!
 //! | variable | default | meaning |
 //! |---|---|---|
 //! | `THALWEG_LONG` | | if set, runs one case per operation instead of a fifth of those |
@@ -26,6 +28,8 @@ mod model;
 mod records;
 mod regressions;
 mod scripts;
+#[path = "../../../src/search_size.rs"]
+mod search_size;
 mod session;
 mod topics;
 mod watchdog;

@@ -114,7 +114,7 @@ fn previous_checkpoint_survives_failed_overwrite_on_full_disk() {
 /// reopen the broker.
 #[test]
 fn error_of_permanently_failed_partition_advises_reopening_the_broker() {
-    let dir = crate::directory();
+    let dir = crate::temp_dir();
     let disk = SimulatedDisk::new();
     let broker = open(&disk, &dir.path().join("data"));
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();

@@ -2,6 +2,8 @@
 //! topics change, the disk fails, the process is killed, and power is lost. [`world`] lists the invariants that are
 //! checked after each step.
 //!
+//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//!
 //! | variable | default | meaning |
 //! |---|---|---|
 //! | `THALWEG_GROUP_STORM_STEPS` | 6000 | the total number of steps of all storms |
@@ -19,12 +21,15 @@ mod polls;
 mod process;
 mod random;
 mod regressions;
+#[path = "../../../src/search_size.rs"]
+mod search_size;
 mod step;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use random::Random;
+use search_size::search_size;
 use step::{ConsumerSpec, StormStep};
 use world::Storm;
 
@@ -67,7 +72,8 @@ fn shrink(mut steps: Vec<StormStep>) -> Vec<StormStep> {
 
 #[test]
 fn group_invariants_hold_under_random_steps_and_faults() {
-    let (seed, steps) = (variable("THALWEG_GROUP_STORM_SEED", 1), variable("THALWEG_GROUP_STORM_STEPS", 6_000));
+    let (seed, steps) =
+        (variable("THALWEG_GROUP_STORM_SEED", 1), variable("THALWEG_GROUP_STORM_STEPS", search_size(1_200, 6_000)));
     println!("THALWEG_GROUP_STORM_SEED={seed}");
     for seed in seed..seed + steps.div_ceil(STEPS_PER_STORM as u64) {
         let mut random = Random(seed);

@@ -17,6 +17,8 @@ mod error;
 mod memory;
 mod multi_partition;
 mod record;
+#[path = "../../../src/search_size.rs"]
+mod search_size;
 mod sync;
 mod types;
 mod visible_end;
@@ -27,9 +29,10 @@ mod waiters;
 mod waiting;
 mod writer_handoff;
 
+use search_size::search_size;
 use sync::Flaw;
 
-/// Runs `scenario` in every interleaving with at most three preemptions.
+/// Runs `scenario` in every interleaving with at most three preemptions, or two in the sample.
 fn explore(scenario: fn()) {
     explore_with(Flaw::Nothing, scenario);
 }
@@ -38,6 +41,6 @@ fn explore(scenario: fn()) {
 fn explore_with(flaw: Flaw, scenario: fn()) {
     sync::set_flaw(flaw);
     let mut builder = loom::model::Builder::new();
-    builder.preemption_bound = Some(3);
+    builder.preemption_bound = Some(search_size(2, 3));
     builder.check(scenario);
 }

@@ -9,6 +9,7 @@ use thalweg::{Compression, Durability};
 
 use crate::runner::compact::script::{Op, RecordSpec, Setup, decode};
 use crate::runner::compact::{InjectedBug, run, run_with_injected_bug};
+use crate::search_size::search_size;
 
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..ProptestConfig::with_cases(cases()) })]
@@ -23,7 +24,7 @@ proptest! {
 
 /// Returns the number of scripts to run. `PROPTEST_CASES` overrides the default.
 fn cases() -> u32 {
-    std::env::var("PROPTEST_CASES").map_or(100, |cases| cases.parse().unwrap())
+    std::env::var("PROPTEST_CASES").map_or(search_size(10, 100), |cases| cases.parse().unwrap())
 }
 
 fn setup() -> Setup {

@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use crate::runner::fetches::script::{FetchPosition, InitialBatch, InjectedBug, Limits, Op, Setup, decode};
 use crate::runner::fetches::{run, run_with_injected_bug};
 use crate::runner::op::ScriptOffset;
+use crate::search_size::search_size;
 
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..ProptestConfig::with_cases(cases()) })]
@@ -22,7 +23,7 @@ proptest! {
 
 /// Returns the number of scripts to run. `PROPTEST_CASES` overrides the default.
 fn cases() -> u32 {
-    std::env::var("PROPTEST_CASES").map_or(300, |cases| cases.parse().unwrap())
+    std::env::var("PROPTEST_CASES").map_or(search_size(20, 300), |cases| cases.parse().unwrap())
 }
 
 const ALL: Limits = Limits { min: 1, max: 100_000, partition_max: 100_000, committed: false };

@@ -1,6 +1,8 @@
 //! Model-based tests: scripts of operations run against both the engine and a simple model made of vectors. Negative
 //! controls show that the comparison detects bugs.
 //!
+//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//!
 //! | variable | default | |
 //! |---|---|---|
 //! | `PROPTEST_CASES` | 150; 300 for fetches; 100 for compaction | number of random scripts, which shrink on failure |
@@ -23,4 +25,6 @@ mod negative_controls;
 mod properties;
 mod regressions;
 mod runner;
+#[path = "../../../src/search_size.rs"]
+mod search_size;
 mod soak;

@@ -10,6 +10,7 @@ use crate::runner::op::{
     AfterLoss, CrashDamage, Op, PARTITIONS, RecordSpec, RecordTime, ScriptOffset, SendWait, Setup,
 };
 use crate::runner::run;
+use crate::search_size::search_size;
 
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..ProptestConfig::with_cases(cases()) })]
@@ -31,7 +32,7 @@ proptest! {
 
 /// Returns the number of scripts to run. `PROPTEST_CASES` overrides the default.
 fn cases() -> u32 {
-    std::env::var("PROPTEST_CASES").map_or(150, |cases| cases.parse().unwrap())
+    std::env::var("PROPTEST_CASES").map_or(search_size(6, 150), |cases| cases.parse().unwrap())
 }
 
 fn setup() -> impl Strategy<Value = Setup> {

@@ -9,6 +9,7 @@ use crate::runner::compact;
 use crate::runner::compact::script::{Op, RecordSpec, Setup};
 use crate::runner::directory::Directory;
 use crate::runner::op::{FUTURE, PAST};
+use crate::search_size::search_size;
 
 /// Retention deletes by size first, and then by age starting from the oldest remaining segment.
 #[test]
@@ -36,7 +37,7 @@ fn flushed_records_are_visible() {
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600)).batch_size(100)).unwrap();
     let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
-    for end in 1..=20_000 {
+    for end in 1..=search_size(3000, 20_000) {
         producer.send(ProducerRecord::new("t", &[7; 100])).unwrap().detach(); // fills a batch, so the background thread syncs it
         (0..end % 3000).for_each(|_| std::hint::spin_loop()); // vary the delay to race with that sync
         producer.flush().unwrap();

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::runner::decode::decode;
 use crate::runner::run;
+use crate::search_size::is_full_search;
 
 /// The environment variable with the duration in seconds.
 const SECONDS: &str = "THALWEG_SOAK_SECONDS";
@@ -17,6 +18,9 @@ const OPS_MAX: usize = 250;
 fn long_random_scripts_match_the_model() {
     if let Ok(seed) = std::env::var(SEED) {
         return run_seed(seed.parse().unwrap());
+    }
+    if !is_full_search() && std::env::var_os(SECONDS).is_none() {
+        return (1..=2).for_each(run_seed);
     }
     let seconds = std::env::var(SECONDS).map_or(2, |seconds| seconds.parse().unwrap());
     #[expect(clippy::disallowed_methods, reason = "the test's duration needs the real clock")]

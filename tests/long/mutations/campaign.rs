@@ -13,6 +13,7 @@ use thalweg::OnCorruption;
 use crate::content::DirectoryContent;
 use crate::inspect::{MutationCase, OUTCOMES, Outcome};
 use crate::mutation::{Coverage, Mutation, mutations};
+use crate::search_size::{is_full_search, search_size};
 
 /// The time after which a case counts as hung. It is far more than any case needs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(20);
@@ -94,7 +95,8 @@ fn jobs(content: &Arc<DirectoryContent>, coverage: Coverage, salt: usize) -> Vec
             let step = (jobs.len() / count).max(1);
             let all_of_one = content.name == "closed" && content.on_corruption == OnCorruption::Fail;
             let is_tried = |(at, job): &(usize, MutationJob)| {
-                (at + salt).is_multiple_of(step) || all_of_one && job.mutation.is_content_independent()
+                (at + salt).is_multiple_of(step)
+                    || all_of_one && job.mutation.is_content_independent() && at.is_multiple_of(search_size(7, 1))
             };
             jobs.into_iter().enumerate().filter(is_tried).map(|(_, job)| job).collect()
         }
@@ -114,7 +116,9 @@ pub(crate) fn run(content: DirectoryContent, coverage: Coverage, salt: usize) ->
         let (jobs, next, sender) = (Arc::clone(&jobs), Arc::clone(&next), sender.clone());
         let current = Arc::clone(&current);
         thread::spawn(move || {
-            let dir = tempfile::tempdir().unwrap();
+            // The sample runs in memory if possible, because syncs take most of the time on a real disk.
+            let in_memory = if is_full_search() { None } else { tempfile::tempdir_in("/dev/shm").ok() };
+            let dir = in_memory.unwrap_or_else(|| tempfile::tempdir().unwrap());
             loop {
                 let at = next.fetch_add(1, Ordering::Relaxed);
                 let Some(job) = jobs.get(at) else { break };

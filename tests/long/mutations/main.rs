@@ -2,8 +2,8 @@
 //! never panic, hang, return a wrong record, or lose one silently. With `on.corruption=fail`, it must leave damaged
 //! files unchanged.
 //!
-//! By default a sample of the mutations is run. `THALWEG_MUTATIONS=all` runs all of them, which is slow, and prints the
-//! outcome counts.
+//! By default a sample of the mutations is run, and a larger one with `THALWEG_FULL`. `THALWEG_MUTATIONS=all` runs all
+//! of them, which is slow, and prints the outcome counts.
 
 #![expect(clippy::unwrap_used, reason = "a failing test should panic immediately")]
 #![expect(clippy::print_stdout, reason = "the outcome counts are the result")]
@@ -18,10 +18,13 @@ mod content;
 mod files;
 mod inspect;
 mod mutation;
+#[path = "../../../src/search_size.rs"]
+mod search_size;
 
 use campaign::{OutcomeTable, run};
 use inspect::Outcome;
 use mutation::{Coverage, is_root};
+use search_size::search_size;
 use thalweg::OnCorruption;
 
 /// Defends D6.
@@ -35,7 +38,7 @@ fn corrupting_any_file_never_yields_a_wrong_record() {
     for (number, content) in content::engine_directories().into_iter().chain([content::kafka_directory()]).enumerate() {
         let title = format!("{}, on.corruption={:?}", content.name, content.on_corruption);
         let coverage = match content.on_corruption {
-            _ if !all => Coverage::Sampled(45),
+            _ if !all => Coverage::Sampled(search_size(5, 45)),
             OnCorruption::Fail => Coverage::Full,
             _ => Coverage::Bytes,
         };
@@ -49,9 +52,13 @@ fn corrupting_any_file_never_yields_a_wrong_record() {
     }
     sum.print("all directories");
     assert!(failures.is_empty(), "{} failures: {:#?}", failures.len(), failures.iter().take(20).collect::<Vec<_>>());
-    for outcome in
-        [Outcome::Truncated, Outcome::Damaged, Outcome::OpenFailed, Outcome::FoundByReading, Outcome::Harmless]
-    {
-        assert!(sum.count(outcome) > 5, "outcome {outcome:?} is too rare: the mutations do not exercise it");
+    let outcomes =
+        [Outcome::Truncated, Outcome::Harmless, Outcome::Damaged, Outcome::OpenFailed, Outcome::FoundByReading];
+    // The last three outcomes are so rare that the sample may miss them.
+    for outcome in outcomes.into_iter().take(search_size(2, 5)) {
+        assert!(
+            sum.count(outcome) > search_size(0, 5),
+            "outcome {outcome:?} is too rare: the mutations do not exercise it"
+        );
     }
 }

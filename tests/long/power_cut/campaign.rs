@@ -9,6 +9,7 @@ use thalweg::simulation::{Cut, Survival, SyncPoint};
 
 use crate::crash_state::check_cut;
 use crate::random::Random;
+use crate::search_size::{is_full_search, search_size};
 use crate::workload::Workload;
 use crate::workload_kind::WorkloadKind;
 
@@ -59,6 +60,9 @@ fn cuts(workload: &Workload, seed: u64) -> Vec<Cut> {
 /// Checks workloads with consecutive seeds from `seed`, until `states` power cuts have been checked or one fails.
 pub(crate) fn search(seed: u64, states: usize, control: SearchRestriction) -> SearchResult {
     let (outcome, next) = (SearchResult::default(), AtomicU64::new(seed));
+    // The sample spreads its few cuts over more workloads. Negative controls and reruns of a seed check every cut.
+    let is_negative_control = control.is_some_and(|(point, _)| point.is_some());
+    let stride = if is_full_search() || is_negative_control || std::env::var_os(crate::SEED).is_some() { 1 } else { 7 };
     let is_finished =
         || outcome.states.load(Ordering::Relaxed) >= states || !outcome.failures.lock().unwrap().is_empty();
     thread::scope(|scope| {
@@ -70,7 +74,7 @@ pub(crate) fn search(seed: u64, states: usize, control: SearchRestriction) -> Se
                     let workload = run(&dir, seed, control);
                     outcome.workloads.fetch_add(1, Ordering::Relaxed);
                     outcome.operations.fetch_add(workload.disk.operations(), Ordering::Relaxed);
-                    for cut in cuts(&workload, seed) {
+                    for cut in cuts(&workload, seed).into_iter().step_by(stride) {
                         if is_finished() {
                             break;
                         }
@@ -124,7 +128,7 @@ fn same_seed_produces_same_disk_operations() {
         };
         operations.iter().map(text).collect::<Vec<_>>()
     };
-    for seed in [0, 1, 2, 5] {
+    for seed in [0, 1, 2, 5].into_iter().take(search_size(2, 4)) {
         let (one, other) = (history(seed), history(seed));
         let differs = one.iter().zip(&other).position(|(one, other)| one != other);
         assert_eq!(differs, None, "seed {seed}: {:?} {:?}", differs.map(|at| &one[at]), differs.map(|at| &other[at]));

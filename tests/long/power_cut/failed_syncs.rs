@@ -12,6 +12,7 @@ use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, Sy
 use thalweg::{Broker, Durability, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 use crate::random::Random;
+use crate::search_size::search_size;
 use crate::workload::broker_config;
 
 /// When the simulated disk honors a request to drop a file's cached pages.
@@ -53,7 +54,9 @@ fn records_acknowledged_after_recovery_from_failed_fsync_survive_power_cut() {
 
 #[test]
 fn negative_control_not_dropping_page_cache_after_failed_fsync_is_detected() {
-    let failure = seeds_of_controls().find_map(|seed| run_scenario(seed, DropsCache::Never).err());
+    // Few seeds detect this fault, so the sample starts with one that is known to.
+    let mut seeds = search_size(Some(80), None).into_iter().chain(seeds_of_controls());
+    let failure = seeds.find_map(|seed| run_scenario(seed, DropsCache::Never).err());
     println!("{failure:?}");
     assert!(failure.is_some());
 }

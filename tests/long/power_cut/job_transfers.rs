@@ -11,6 +11,8 @@ use thalweg::queue::{Queue, QueueConfig};
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, Durability, ProducerRecord, TopicConfig};
 
+use crate::search_size::search_size;
+
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn open(disk: &SimulatedDisk, path: &Path, mode: Durability) -> (Broker, Queue) {
@@ -83,7 +85,7 @@ fn power_cut_loses_no_job_moving_between_schedule_queue_and_dead_letter_topic() 
         let data = dir.path().join("data");
         let promised = run(&disk, &data, mode);
         let cuts = promised[0].1..=disk.operations();
-        let step = if crate::is_long() { 1 } else { cuts.clone().count().div_ceil(25) };
+        let step = if crate::is_long() { 1 } else { cuts.clone().count().div_ceil(search_size(5, 25)) };
         for at in cuts.rev().step_by(step) {
             let survivals = [Survival::Nothing, Survival::Everything];
             for survival in survivals.into_iter().take(if crate::is_long() { 2 } else { 1 }) {

@@ -1,6 +1,8 @@
 //! Power cut tests. Workloads run on a simulated disk that tracks unsynced data. The disk state after a power cut at
 //! many points is then opened, and compared with what had been acknowledged.
 //!
+//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//!
 //! | variable | default | meaning |
 //! |---|---|---|
 //! | `THALWEG_LONG` | | if set, checks 1500 power cuts, and disables every sync point in turn instead of a sample |
@@ -29,10 +31,14 @@ mod removed_segments;
 mod scenario;
 mod scenarios;
 mod scripts;
+#[path = "../../../src/search_size.rs"]
+mod search_size;
 mod shares;
 mod stale_data;
 mod workload;
 mod workload_kind;
+
+use search_size::search_size;
 
 /// The environment variable for the number of power cuts to check.
 const CUTS: &str = "THALWEG_POWER_CUTS";
@@ -53,7 +59,7 @@ fn is_long() -> bool {
 
 /// Returns the number of power cuts to check.
 fn cuts() -> u64 {
-    env_number(CUTS, if is_long() { 1500 } else { 500 })
+    env_number(CUTS, if is_long() { 1500 } else { search_size(48, 500) })
 }
 
 fn env_number(name: &str, default: u64) -> u64 {

@@ -5,6 +5,7 @@ use thalweg::simulation::SyncPoint;
 use crate::campaign::search;
 use crate::scenarios::SCENARIOS;
 use crate::scripts::{SCRIPTS, check_every_cut};
+use crate::search_size::is_full_search;
 use crate::workload_kind::WorkloadKind;
 
 /// Sync points whose omission the workloads cannot detect, with the reason.
@@ -34,6 +35,10 @@ const UNDETECTABLE: &[(SyncPoint, &str)] = &[
     (SyncPoint::RepairName, "a repair uses the real disk"),
 ];
 
+/// The sync points that the sample disables. Each omission is detected within a few power cuts.
+const SAMPLE: [SyncPoint; 4] =
+    [SyncPoint::Commit, SyncPoint::CheckpointName, SyncPoint::TopicFile, SyncPoint::MetaProperties];
+
 fn workload_kind_for(point: SyncPoint) -> WorkloadKind {
     match point {
         SyncPoint::CheckpointInPlace => WorkloadKind::InodeExhaustion,
@@ -50,11 +55,12 @@ fn negative_control_omitting_any_fsync_is_detected() {
     let states = crate::env_number(crate::CONTROLS, 2000) as usize;
     let only = std::env::var(crate::ONLY).ok();
     let mut unnoticed = Vec::new();
-    if !crate::is_long() {
+    if is_full_search() && !crate::is_long() {
         println!("checking every third of {} sync points; set THALWEG_LONG to check all", SyncPoint::ALL.len());
     }
     for (index, point) in SyncPoint::ALL.iter().enumerate() {
-        if !index.is_multiple_of(3) && only.is_none() && !crate::is_long() {
+        let is_selected = if is_full_search() { index.is_multiple_of(3) } else { SAMPLE.contains(point) };
+        if !is_selected && only.is_none() && !crate::is_long() {
             continue;
         }
         if UNDETECTABLE.iter().any(|(known, _)| known == point) && only.is_none() {

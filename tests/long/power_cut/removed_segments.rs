@@ -6,6 +6,8 @@ use thalweg::{
     TopicPartition, repair, verify,
 };
 
+use crate::search_size::search_size;
+
 /// After `delete_records` and a power cut, `verify` must find no gap, and a truncating repair must remove no record.
 /// Without the directory sync, some segments reappear with gaps between them, and the next open removes them.
 #[test]
@@ -36,7 +38,7 @@ fn first_failure(skipped_sync: Option<SyncPoint>) -> (Option<String>, usize) {
     let name = TopicPartition::new("t", 0);
     assert_eq!(broker.partition(&name).unwrap().delete_records(START).unwrap(), START);
     let mut reappeared = 0;
-    for seed in 0..20 {
+    for seed in 0..search_size(4, 20) {
         let after = dir.path().join(seed.to_string());
         disk.cut(&Cut { at: disk.operations(), survival: Survival::Some, seed }).write(&data, &after).unwrap();
         let found = verify(&after).unwrap();

@@ -10,6 +10,8 @@ use thalweg::{
     Broker, BrokerConfig, FetchOptions, Offset, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
+
 /// The file name of a log's first segment.
 pub(crate) const FIRST_SEGMENT: &str = "00000000000000000000.log";
 
@@ -69,6 +71,8 @@ impl Scenario {
     }
 
     /// Simulates power cuts at every operation starting at `from`, and runs `check` on each resulting state.
+    ///
+    /// The sample checks every 13th operation, a different one for each survival pattern, except in a negative control.
     pub(crate) fn check_every_cut(
         &self,
         from: usize,
@@ -76,8 +80,10 @@ impl Scenario {
     ) -> Result<(), String> {
         let choices = if self.skipped_sync.is_some() { 100 } else { 3 }; // a negative control stops at its first failure
         let special = [Survival::Nothing, Survival::Entries, Survival::Content].map(|survival| (survival, 0));
-        for (survival, seed) in special.into_iter().chain((1..=choices).map(|seed| (Survival::Some, seed))) {
-            for at in from..=self.now() {
+        let patterns = special.into_iter().chain((1..=choices).map(|seed| (Survival::Some, seed)));
+        let stride = if self.skipped_sync.is_some() { 1 } else { search_size(13, 1) };
+        for (number, (survival, seed)) in patterns.enumerate() {
+            for at in (from..=self.now()).filter(|at| (self.now() - at + number).is_multiple_of(stride)) {
                 let (check_every_cut, after) = (Cut { at, survival, seed }, self.dir.path().join("after"));
                 let exists = self.disk.cut(&check_every_cut).write(self.dir.path(), &after).unwrap();
                 let state =

@@ -8,6 +8,7 @@ use thalweg::simulation::{Cut, Survival, SyncPoint};
 use thalweg::{Durability, TopicConfig, TopicPartition};
 
 use crate::crash_state::check_cut;
+use crate::search_size::search_size;
 use crate::workload::Workload;
 use crate::workload_kind::WorkloadKind;
 
@@ -46,12 +47,16 @@ fn backup_at_segment_boundary(workload: &mut Workload) {
 
 /// Checks a power cut at every operation of a script, with three fixed and `choices` random survival patterns. Returns
 /// the number of states checked and the failures.
+///
+/// The sample checks every eleventh operation, except in a negative control.
 pub(crate) fn check_every_cut(script: Script, skipped_sync: Option<SyncPoint>, choices: u64) -> (usize, Vec<String>) {
     let dir = crate::temp_dir();
     let mut workload = Workload::begin(skipped_sync, &dir.path().join("data"), 0, WorkloadKind::Mixed);
     let began = workload.disk.operations();
     script(&mut workload);
-    let positions: Vec<_> = (began..=workload.disk.operations()).collect();
+    let stride = if skipped_sync.is_some() { 1 } else { search_size(11, 1) };
+    let end = workload.disk.operations();
+    let positions: Vec<_> = (began..=end).filter(|at| (end - at).is_multiple_of(stride)).collect();
     let (states, failures) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     thread::scope(|scope| {
         for positions in positions.chunks(positions.len().div_ceil(2)) {

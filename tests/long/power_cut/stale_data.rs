@@ -9,16 +9,18 @@ use thalweg::{BrokerConfig, Durability, TopicConfig};
 
 use crate::compacted;
 use crate::scenario::{CrashedDirectory, Scenario, read, send};
+use crate::search_size::search_size;
 
 #[test]
 fn compacted_log_keeps_its_records_when_power_cut_restores_old_file_names() {
-    search_compactions(|_| {}).unwrap();
-    let lost = search_compactions(delete_leftovers_by_name);
+    search_compactions(|_| {}, search_size(7, 1)).unwrap();
+    let lost = search_compactions(delete_leftovers_by_name, 1);
     assert!(lost.is_err(), "the search should detect a recovery that decides by file names alone");
 }
 
-/// Cuts the power throughout the second of two compactions. `prepare` runs on the partition's directory before each open.
-fn search_compactions(prepare: fn(&Path)) -> Result<(), String> {
+/// Cuts the power throughout the second of two compactions, checking every `stride`th state. `prepare` runs on the
+/// partition's directory before each open.
+fn search_compactions(prepare: fn(&Path), stride: usize) -> Result<(), String> {
     let scenario = Scenario::begin(None);
     let broker = scenario.open();
     compacted::create_topic(&broker, 300);
@@ -28,7 +30,8 @@ fn search_compactions(prepare: fn(&Path)) -> Result<(), String> {
     let (sent, expected) = (scenario.now(), compacted::latest(&broker)?);
     assert!(broker.compact_now().unwrap().records_removed > 0);
     scenario.disk.kill_broker(broker);
-    for (at, seed) in (sent..=scenario.now()).flat_map(|at| (0..5).map(move |seed| (at, at as u64 * 5 + seed))) {
+    let cuts = (sent..=scenario.now()).flat_map(|at| (0..5).map(move |seed| (at, at as u64 * 5 + seed)));
+    for (at, seed) in cuts.step_by(stride) {
         let (cut, dir) = (Cut { at, survival: Survival::OldNames, seed }, crate::temp_dir());
         let mut survived = scenario.disk.cut(&cut);
         survived.write(&scenario.data, dir.path()).unwrap();
@@ -70,7 +73,8 @@ fn search_second_cuts(mode: Durability, reopens: bool, skipped_sync: Option<Sync
     }
     let at = scenario.now();
     scenario.disk.kill_broker(broker);
-    for seed in 0..24 {
+    let seeds = if skipped_sync.is_some() { 24 } else { search_size(6, 24) }; // a negative control stops at its first failure
+    for seed in 0..seeds {
         let dir = crate::temp_dir();
         let mut survived = scenario.disk.cut(&Cut { at, survival: Survival::Some, seed });
         survived.write(&scenario.data, dir.path()).unwrap();

@@ -16,13 +16,16 @@ use thalweg::{
     ProducerRecord, RecordMetadata, TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
 use crate::values::{LANES, Random, id, value};
 
 /// The topics that the consumer group reads. Offsets of the deletable topic are committed by another group.
 pub(crate) const SUBSCRIBED: [&str; 2] = ["kept", "retained"];
 
-/// The lowest `retention.bytes` that the topic `retained` ever has.
-pub(crate) const RETENTION_BYTES_MIN: u64 = 50_000;
+/// The lowest `retention.bytes` that the topic `retained` ever has. The sample writes less, so it retains less.
+pub(crate) fn retention_bytes_min() -> u64 {
+    search_size(2000, 50_000)
+}
 
 /// The number of lanes that all senders use. The remaining lanes are the partitions of the topic `deletable`.
 const SHARED_LANES: usize = 5;
@@ -45,7 +48,8 @@ pub(crate) fn consumer(broker: &Broker, group: &str) -> Consumer {
 pub(crate) fn retained_config(config: TopicConfig, number: u64) -> TopicConfig {
     let durability = [Durability::Fsync, Durability::Os, Durability::Interval][number as usize % 3];
     let config = if number == 0 { config } else { config.durability(durability).preallocate(number.is_multiple_of(2)) };
-    config.index_interval_bytes(1000 + number).retention_bytes(Some(RETENTION_BYTES_MIN + 10_000 * (number % 3)))
+    let retention_bytes = retention_bytes_min() + search_size(1000, 10_000) * (number % 3);
+    config.index_interval_bytes(1000 + number).retention_bytes(Some(retention_bytes))
 }
 
 /// Returns the version number that was passed to [`retained_config`].

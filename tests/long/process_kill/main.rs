@@ -11,6 +11,8 @@
 mod child;
 mod expected;
 mod recovered;
+#[path = "../../../src/search_size.rs"]
+mod search_size;
 mod shares;
 mod values;
 
@@ -22,6 +24,7 @@ use std::time::Duration;
 
 use expected::ExpectedState;
 use recovered::RecoveredState;
+use search_size::search_size;
 use thalweg::{Broker, Durability, TopicConfig};
 use values::Random;
 
@@ -52,21 +55,31 @@ fn acknowledged_writes_survive_process_kills() {
     if let Some(directory) = std::env::var_os(CHILD) {
         child::run_until_killed(Path::new(&directory), std::env::var(RUN).unwrap().parse().unwrap());
     }
-    let seed = std::env::var(SEED).map_or_else(|_| u64::from(std::process::id()), |seed| seed.parse().unwrap());
+    let seed = std::env::var(SEED).map_or(search_size(1, u64::from(std::process::id())), |seed| seed.parse().unwrap());
     println!("{SEED}={seed} reproduces the kill times, apart from scheduling differences");
+    let directories = search_size(6, DIRECTORIES);
     let work =
-        |worker| move || (worker..DIRECTORIES).step_by(WORKERS as usize).map(|at| test_directory(seed, at)).sum();
-    let counts: KillCoverage = std::thread::scope(|scope| {
+        |worker| move || (worker..directories).step_by(WORKERS as usize).map(|at| test_directory(seed, at)).sum();
+    let mut counts: KillCoverage = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..WORKERS).map(|worker| scope.spawn(work(worker))).collect();
         workers.into_iter().map(|worker| worker.join().unwrap()).sum()
     });
+    // On a slow machine, the sample continues until every kind of operation has occurred.
+    for number in directories..DIRECTORIES {
+        if counts.rarest_operation_count() > 0 {
+            break;
+        }
+        counts = [counts, test_directory(seed, number)].into_iter().sum();
+    }
     println!("{counts:#?}");
     assert!(
-        counts.kills >= 500 && counts.kills_with_work > counts.kills / 2,
+        counts.kills >= search_size(40, 500) && counts.kills_with_work > search_size(0, counts.kills / 2),
         "too many kills happened before the child had done any work"
     );
-    let done = [counts.commits, counts.deletions_of_records, counts.retained, counts.topic_changes];
-    assert!(done.iter().all(|count| *count > 20), "some kinds of operations were rarely or never exercised");
+    assert!(
+        counts.rarest_operation_count() > search_size(0, 20),
+        "some kinds of operations were rarely or never exercised"
+    );
 }
 
 /// Statistics of the situations that the kills have covered.
@@ -88,6 +101,13 @@ struct KillCoverage {
     unfinished_changes: usize,
     /// Logs that recovery truncated. This includes preallocated tails that remained after `preallocate` was disabled.
     truncated_tails: usize,
+}
+
+impl KillCoverage {
+    /// Returns the count of the kind of operation that occurred least often.
+    fn rarest_operation_count(&self) -> usize {
+        self.commits.min(self.deletions_of_records).min(self.retained).min(self.topic_changes)
+    }
 }
 
 impl std::iter::Sum for KillCoverage {
@@ -114,13 +134,13 @@ fn on_disk() -> tempfile::TempDir {
 
 fn test_directory(seed: u64, number: u64) -> KillCoverage {
     let mut random = Random::new(seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let in_memory = || tempfile::tempdir_in("/dev/shm").ok().filter(|_| DIRECTORIES_ON_DISK <= number);
+    let in_memory = || tempfile::tempdir_in("/dev/shm").ok().filter(|_| search_size(2, DIRECTORIES_ON_DISK) <= number);
     let (dir, latest_us) =
         in_memory().map_or_else(|| (on_disk(), KILL_DELAY_MAX_US[0]), |dir| (dir, KILL_DELAY_MAX_US[1]));
     let durability = [Durability::Fsync, Durability::Os, Durability::Interval][number as usize % 3];
     create_topics(dir.path(), durability, number / 3 % 2 == 1);
     let (mut counts, mut expected, mut latest) = (KillCoverage::default(), ExpectedState::default(), latest_us);
-    for kill in 0..KILLS_PER_DIRECTORY {
+    for kill in 0..search_size(6, KILLS_PER_DIRECTORY) {
         let before = expected.acknowledged;
         let run = seed ^ (number * 1000 + kill * 2);
         let after = random.below(latest) * if kill % 5 == 4 { 4 } else { 1 }; // occasionally leave time for the slow operations
@@ -155,7 +175,10 @@ fn test_directory(seed: u64, number: u64) -> KillCoverage {
 /// retention.
 fn create_topics(directory: &Path, durability: Durability, preallocate: bool) {
     let broker = Broker::open(directory).unwrap();
-    let config = TopicConfig::new().durability(durability).internal_segment_bytes(20_000).preallocate(preallocate);
+    let config = TopicConfig::new()
+        .durability(durability)
+        .internal_segment_bytes(search_size(4000, 20_000))
+        .preallocate(preallocate);
     broker.create_topic("kept", 3, config.clone()).unwrap();
     broker.create_topic("retained", 2, child::retained_config(config, 0)).unwrap();
     broker.close().unwrap();

@@ -98,7 +98,7 @@ impl RecoveredState {
         for (name, log) in &self.logs {
             let requested = expected.logs.get(name).map_or(0, |expected_log| expected_log.deleted.1);
             if name.topic() == "retained" {
-                if log.start > 0 && log.size < child::RETENTION_BYTES_MIN {
+                if log.start > 0 && log.size < child::retention_bytes_min() {
                     violations.push(format!("{name}: retention left only {} bytes", log.size));
                 }
             } else if requested < log.start {

@@ -11,13 +11,11 @@ use std::time::Duration;
 use thalweg::queue::{Deliveries, ShareConsumerConfig};
 use thalweg::{Broker, Durability, FetchOptions, Offset, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
+use crate::search_size::search_size;
 use crate::values::Random;
 use crate::{has_aborted, was_killed};
 
 const CHILD: &str = "THALWEG_TEST_SHARES_DIRECTORY";
-
-/// The number of consecutive kills in the same directory.
-const KILLS: u64 = 25;
 
 fn pool(broker: &Broker, limit: i32) -> Deliveries {
     let config = ShareConsumerConfig::new().group_id("g").share_delivery_count_limit(limit);
@@ -90,9 +88,10 @@ fn kill_redelivers_only_unaccepted_records() {
     broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
     drop(pool(&broker, i16::MAX.into()));
     broker.close().unwrap();
-    let mut random = Random::new(std::process::id().into());
+    let kills: u64 = search_size(10, 25);
+    let mut random = Random::new(search_size(1, std::process::id().into()));
     let (mut done, mut end, mut latest_us) = (BTreeSet::new(), 0, 40_000);
-    for kill in 0..KILLS {
+    for kill in 0..kills {
         let mut child = start(NAME, dir.path());
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let (started_sender, started) = mpsc::channel();
@@ -134,8 +133,8 @@ fn kill_redelivers_only_unaccepted_records() {
     assert!(left.is_disjoint(&done));
     // Each worker may have accepted one record per kill without reporting it.
     let missing = (0..end).filter(|offset| !left.contains(offset) && !done.contains(offset)).count() as u64;
-    assert!(missing <= 4 * KILLS, "{missing} records were neither accepted nor delivered again");
-    assert!(done.len() as u64 > KILLS, "the kills happened too early: {} done, {end} sent", done.len());
+    assert!(missing <= 4 * kills, "{missing} records were neither accepted nor delivered again");
+    assert!(done.len() as u64 > kills, "the kills happened too early: {} done, {end} sent", done.len());
 }
 
 /// Eight workers process 20 records, one of which aborts the process.

@@ -1,6 +1,8 @@
 //! Eight threads send through one producer while the disk fails. Each thread's records must be in each partition
 //! exactly once, in send order and at their acknowledged offsets. Failed records must be absent.
 //!
+//! The defaults are those of the full search (`THALWEG_FULL`). Plain `cargo test` runs a smaller sample.
+//!
 //! | variable | default | |
 //! |---|---|---|
 //! | `THALWEG_STRESS_ROUNDS` | 60 | rounds, a few of them on the real disk |
@@ -24,6 +26,8 @@ mod plan;
 #[path = "../power_cut/random.rs"]
 mod random;
 mod round;
+#[path = "../../../src/search_size.rs"]
+mod search_size;
 
 use std::io::Write;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -32,6 +36,7 @@ use std::time::Duration;
 
 use plan::RoundPlan;
 use round::RoundStats;
+use search_size::search_size;
 
 /// The environment variable for the number of rounds.
 const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
@@ -73,7 +78,7 @@ fn with_watchdog<T>(what: &str, round: impl FnOnce() -> T) -> T {
 }
 
 fn rounds() -> u64 {
-    std::env::var(ROUNDS).map_or(60, |rounds| rounds.parse().unwrap())
+    std::env::var(ROUNDS).map_or(search_size(18, 60), |rounds| rounds.parse().unwrap())
 }
 
 #[test]
