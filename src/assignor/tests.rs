@@ -7,6 +7,7 @@ use proptest::sample::select;
 
 use super::{client_assignor, server_assignor};
 use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
+use crate::search_size::search_size;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
@@ -310,6 +311,8 @@ impl SimulatedGroup {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(search_size(48, 256)))]
+
     #[test]
     fn random_groups_get_valid_assignments_regardless_of_member_order(
         assignor in select(&["range", "roundrobin", "sticky", "cooperative-sticky", "uniform"]),

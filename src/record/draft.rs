@@ -147,6 +147,7 @@ impl PackedBytes {
 #[cfg(test)]
 mod tests {
     use super::super::builder::BatchBuilder;
+    use crate::search_size::search_size;
 
     /// Pushes the record at offset delta `count` through both the fast and the slow path, and compares the batches.
     /// Returns whether the fast path applied.
@@ -176,7 +177,8 @@ mod tests {
         let values =
             [None, Some(0), Some(1), Some(50), Some(63), Some(64), Some(8100), Some(8191), Some(8192), Some(1 << 19)];
         for count in [0, 1, 63, 64, 65, 8191, 8192, 8193, 1_048_575] {
-            for timestamp in [1000, 1001, 999, 1063, 1064, 936, 935, 9191, -7192] {
+            for timestamp in [1000, 1001, 999, 1063, 1064, 936, 935, 9191, -7192].into_iter().step_by(search_size(4, 1))
+            {
                 for (key, value) in keys.iter().flat_map(|key| values.iter().map(move |value| (*key, *value))) {
                     assert!(paths_agree(count, timestamp, of(key), of(value)), "{count} {timestamp} {key:?} {value:?}");
                 }

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use super::builder::BatchFields;
 use super::compress::{compress, decompress};
 use super::*;
+use crate::search_size::search_size;
 use crate::types::TimestampType;
 
 /// A decoded record that owns its data.
@@ -202,6 +203,8 @@ fn expected_records(fields: BatchFields, records: &[OwnedRecord]) -> Vec<OwnedRe
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(search_size(24, 256)))]
+
     #[test]
     fn real_and_reference_decoders_return_the_encoded_records((fields, records) in plain_batch()) {
         let mut builder = BatchBuilder::new();

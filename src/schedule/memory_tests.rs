@@ -6,6 +6,7 @@ use super::schedule::topic_config;
 use crate::broker::Broker;
 use crate::client::ProducerRecord;
 use crate::config::{BrokerConfig, ProducerConfig, TopicConfig};
+use crate::search_size::search_size;
 use crate::simulation::{Background, SimulatedDisk};
 use crate::topic::SCHEDULE_TOPIC;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
@@ -30,7 +31,7 @@ fn sent_timestamps(broker: &Broker) -> Vec<Timestamp> {
 
 #[test]
 fn records_due_in_one_hour_are_sent_in_order_even_if_they_exceed_the_memory_limit() {
-    const COUNT: i64 = 2000;
+    let count: i64 = search_size(700, 2000);
     for is_reopened in [false, true] {
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
         let mut broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
@@ -39,11 +40,11 @@ fn records_due_in_one_hour_are_sent_in_order_even_if_they_exceed_the_memory_limi
         let producer = broker.producer(ProducerConfig::new()).unwrap();
         let start = disk.clock().timestamp() + 1000;
         let add = |number: i64| {
-            let at = start + number * 7919 % COUNT;
+            let at = start + number * 7919 % count;
             let ack = producer.schedule(ProducerRecord::new("t", "v"), at).unwrap();
             (at, ack.wait().unwrap())
         };
-        let ids: Vec<_> = (0..COUNT).map(add).collect();
+        let ids: Vec<_> = (0..count).map(add).collect();
         run_timers(&broker);
         let (cancelled, kept): (Vec<_>, Vec<_>) = ids.into_iter().partition(|(at, _)| at % 10 == 0);
         assert!(cancelled.iter().all(|(_, id)| broker.cancel_scheduled(*id).unwrap()));

@@ -211,6 +211,7 @@ mod tests {
     use std::{fs, thread};
 
     use super::*;
+    use crate::search_size::search_size;
     use crate::sys::RealDisk;
 
     #[test]
@@ -229,7 +230,7 @@ mod tests {
                 }
             });
             let has_duplicates = |names: &[String]| names.windows(2).any(|pair| pair[0] == pair[1]);
-            let count = (0..3000)
+            let count = (0..search_size(200, 3000))
                 .filter(|_| {
                     let listed = disk.list(dir.path()).unwrap().into_iter().map(|entry| entry.name);
                     has_duplicates(&listed.collect::<Vec<_>>()) || has_duplicates(&disk.names(dir.path()).unwrap())

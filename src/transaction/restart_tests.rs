@@ -9,6 +9,7 @@ use crate::config::{BrokerConfig, TopicConfig};
 use crate::error::{ErrorKind, Result};
 use crate::group::TransactionalCommit;
 use crate::record::{BatchBuilder, Compression, ProducerEpoch};
+use crate::search_size::search_size;
 use crate::simulation::{Background, Cut, SimulatedDisk, Survival};
 use crate::types::{Durability, Offset, TopicPartition};
 
@@ -80,7 +81,7 @@ fn transaction_survives_a_power_cut_at_every_disk_operation_in_every_durability_
             produce(&broker, producer, sequence);
             disk.operations()
         });
-        for at in from..=acknowledged[1] {
+        for at in (from..acknowledged[1]).step_by(search_size(3, 1)).chain([acknowledged[1]]) {
             for survival in [Survival::Nothing, Survival::Some] {
                 let (cut, after) = (Cut { at, survival, seed: at as u64 }, tempfile::tempdir().unwrap());
                 let data = after.path().join("data");

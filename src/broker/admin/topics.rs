@@ -112,6 +112,7 @@ mod tests {
     use crate::clock::SystemClock;
     use crate::config::{AutoOffsetReset, ConsumerConfig, ProducerConfig};
     use crate::error::{Error, ErrorKind};
+    use crate::search_size::search_size;
     use crate::sync::{Arc, Ordering};
     use crate::sys::{Faults, FaultyDisk};
     use crate::types::{Durability, Offset, TopicPartition};
@@ -145,7 +146,8 @@ mod tests {
         check: impl Fn(&Broker, bool, bool),
     ) {
         for fault_mode in [FaultMode::Once, FaultMode::Retried, FaultMode::Permanent] {
-            for changes in 0.. {
+            // In the sample, each mode fails different operations.
+            for changes in (search_size(2 * fault_mode as usize, 0)..).step_by(search_size(7, 1)) {
                 let dir = tempfile::tempdir().unwrap();
                 let (broker, _) = open(dir.path());
                 prepare(&broker);

@@ -237,6 +237,7 @@ mod tests {
     /// disabled.
     #[cfg(feature = "simulation")]
     fn count_reused_ids(skipped_sync: Option<SyncPoint>) -> usize {
+        use crate::search_size::search_size;
         use crate::simulation::{Cut, SimulatedDisk, Survival};
 
         let dir = tempfile::tempdir().unwrap();
@@ -256,7 +257,7 @@ mod tests {
         let mut reused = 0;
         for at in 1..=disk.operations() {
             for (survival, seed) in
-                [(Survival::Nothing, 0)].into_iter().chain((1..=20).map(|seed| (Survival::Some, seed)))
+                [(Survival::Nothing, 0)].into_iter().chain((1..=search_size(1, 20)).map(|seed| (Survival::Some, seed)))
             {
                 let after = tempfile::tempdir().unwrap();
                 disk.cut(&Cut { at, survival, seed }).write(&data, after.path()).unwrap();

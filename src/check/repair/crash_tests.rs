@@ -6,6 +6,7 @@ use super::*;
 use crate::broker::Broker;
 use crate::client::ProducerRecord;
 use crate::config::{ProducerConfig, TopicConfig};
+use crate::search_size::search_size;
 use crate::sys::{Cut, Fault, SimulatedDisk, Survival};
 use crate::topic::FetchOptions;
 use crate::types::Durability;
@@ -57,14 +58,14 @@ fn finish_and_check(data: &Path) -> Option<String> {
     (!is_right || !report.left.is_empty()).then(|| format!("{found:?} after {report}"))
 }
 
-/// Cuts the power at every step of a repair, and returns the first wrong outcome.
-fn first_failing_power_cut(disk: &SimulatedDisk, survivals: &[Survival]) -> Option<String> {
+/// Cuts the power at every `stride`-th step of a repair and at its end, and returns the first wrong outcome.
+fn first_failing_power_cut(disk: &SimulatedDisk, survivals: &[Survival], stride: usize) -> Option<String> {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     write_damaged(&data);
     let report = repair_on(&data, Arc::new(disk.clone()), &RepairOptions::new().drop_damaged(true)).unwrap();
     assert_eq!(report.lost.len(), DAMAGED.len(), "{report}");
-    for at in 0..=disk.operations() {
+    for at in (0..disk.operations()).step_by(stride).chain([disk.operations()]) {
         for (number, survival) in survivals.iter().copied().enumerate() {
             let (cut, after) = (Cut { at, survival, seed: at as u64 }, dir.path().join(format!("{at}-{number}")));
             disk.cut(&cut).write(&data, &after).unwrap();
@@ -80,7 +81,7 @@ fn first_failing_power_cut(disk: &SimulatedDisk, survivals: &[Survival]) -> Opti
 fn power_cut_at_any_step_loses_only_the_damaged_batches() {
     let is_long = std::env::var_os("THALWEG_LONG").is_some();
     let survivals = if is_long { Survival::ALL } else { &[Survival::Entries, Survival::Some] };
-    assert_eq!(first_failing_power_cut(&SimulatedDisk::new(), survivals), None);
+    assert_eq!(first_failing_power_cut(&SimulatedDisk::new(), survivals, search_size(7, 1)), None);
 }
 
 #[test]
@@ -88,14 +89,14 @@ fn negative_control_power_cut_test_fails_when_a_repair_sync_is_disabled() {
     for point in [SyncPoint::Repair, SyncPoint::SideFile] {
         let disk = SimulatedDisk::new();
         disk.switch_off(point);
-        assert!(first_failing_power_cut(&disk, &[Survival::Entries]).is_some(), "{point}");
+        assert!(first_failing_power_cut(&disk, &[Survival::Entries], 1).is_some(), "{point}");
     }
 }
 
 #[test]
 fn full_disk_at_any_step_leaves_a_repairable_log() {
     const ENOSPC: i32 = 28;
-    for operations in 0.. {
+    for operations in (0..).step_by(search_size(3, 1)) {
         let dir = tempfile::tempdir().unwrap();
         write_damaged(dir.path());
         let disk = SimulatedDisk::new();

@@ -302,6 +302,7 @@ mod tests {
     use crate::client::ProducerRecord;
     use crate::config::{ProducerConfig, TopicConfig};
     use crate::log::Checkpoint;
+    use crate::search_size::search_size;
     use crate::segment::SegmentFile;
     use crate::sys::FaultyDisk;
     use crate::types::Durability;
@@ -341,7 +342,7 @@ mod tests {
     fn interrupted_repair_is_completed_by_the_next_run() {
         let options = RepairOptions::new().cut_damage(true);
         for with_checkpoint in [true, false] {
-            for syncs in 0.. {
+            for syncs in (0..).step_by(search_size(5, 1)) {
                 let (dir, expected) = create_corrupt_directory();
                 if !with_checkpoint {
                     fs::remove_file(dir.path().join("t-0/thalweg-checkpoint")).unwrap();
@@ -383,7 +384,7 @@ mod tests {
     /// checks that the log ends at an `expected` offset. `prepare` receives the directory from [`create_corrupt_directory`] and the
     /// corrupt offset.
     fn assert_repair_resumes(prepare: impl Fn(&Path, Offset), options: &RepairOptions, expected: &[Offset]) {
-        for changes in 0.. {
+        for changes in (search_size(4, 0)..).step_by(search_size(11, 1)) {
             let (dir, damage) = create_corrupt_directory();
             prepare(dir.path(), damage);
             let disk = FaultyDisk::default();
@@ -411,7 +412,7 @@ mod tests {
 
     #[test]
     fn interrupted_truncation_is_completed_by_the_next_run() {
-        for offset in [3, 8, 0] {
+        for offset in [3, 8, 0].into_iter().take(search_size(1, 3)) {
             let options = RepairOptions::new().truncate_to(TopicPartition::new("t", 0), offset);
             assert_repair_resumes(undo_corruption, &options, &[offset]);
             assert_repair_resumes(|_, _| {}, &options, &[offset]); // truncates before the corrupt batch

@@ -249,6 +249,7 @@ mod tests {
     use crate::check::{RepairOptions, repair};
     use crate::clock::SystemClock;
     use crate::config::TopicConfig;
+    use crate::search_size::search_size;
     use crate::sync::Ordering;
     use crate::sys::FaultyDisk;
 
@@ -278,7 +279,7 @@ mod tests {
             ("delete", delete),
             ("make", materialize),
         ] {
-            for changes in 0.. {
+            for changes in (search_size(1, 0)..).step_by(search_size(5, 1)) {
                 let dir = tempfile::tempdir().unwrap();
                 let (broker, _) = open(dir.path());
                 broker.create_topic("t", 2, TopicConfig::new()).unwrap();

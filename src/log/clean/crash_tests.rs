@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::tests::*;
 use super::*;
 use crate::log::{Checkpoint, LastShutdown, Log};
+use crate::search_size::search_size;
 use crate::segment::ReplacementSegment;
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Cut, RealDisk, SimulatedDisk, Survival};
@@ -53,7 +54,8 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
     let new = group_records(&log);
     assert!(new.len() < old.len());
     let (mut old_count, mut new_count, mut opened) = (0, 0, BTreeMap::new());
-    for (at, seed) in (first_operation..=disk.operations()).flat_map(|at| (0..100).map(move |seed| (at, seed))) {
+    let positions = (first_operation..disk.operations()).step_by(search_size(5, 1)).chain([disk.operations()]);
+    for (at, seed) in positions.flat_map(|at| (0..search_size(8, 100)).map(move |seed| (at, seed))) {
         // `OldNames` is excluded, because recovery then decides on each new segment separately. The `revived` fault
         // search shows that no record is lost in that case.
         let survival = Survival::ALL.get(seed as usize).copied().filter(|survival| *survival != Survival::OldNames);
@@ -72,14 +74,15 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
         assert!(found == new || at < disk.operations(), "{cut}");
         *(if found == old { &mut old_count } else { &mut new_count }) += 1;
     }
-    assert!(old_count > 50 && new_count > 50, "{old_count} {new_count}");
+    let count_min = search_size(5, 50);
+    assert!(old_count > count_min && new_count > count_min, "{old_count} {new_count}");
 }
 
 /// The next compaction must write the checkpoint again before it creates offset gaps.
 #[test]
 fn compaction_creates_no_offset_gaps_unless_checkpoint_allowing_them_was_written() {
     let mut bad = Vec::new();
-    for changes in 0..40 {
+    for changes in (0..40).step_by(search_size(13, 1)) {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open_faulty(dir.path(), config());
         append_hundred_values(&log);

@@ -178,6 +178,7 @@ mod tests {
 
     use super::super::tests::MEMORY;
     use super::*;
+    use crate::search_size::search_size;
     use crate::sys::RealDisk;
 
     /// Returns for each of `keys` whether it occurs again later, or `None` if the keys exceed the limit.
@@ -197,7 +198,7 @@ mod tests {
 
     #[test]
     fn all_but_latest_record_of_each_key_are_superseded() {
-        for (count, bytes) in [(1000, 10_000), (20_000, 30_000), (300_000, 1 << 20)] {
+        for (count, bytes) in [(1000, 10_000), (20_000, 30_000), (search_size(30_000, 300_000), 1 << 20)] {
             let keys: Vec<u32> = (0..count).map(|index: u64| (index * index % (count / 2)) as u32).collect();
             let last: HashMap<_, _> = keys.iter().enumerate().map(|(index, key)| (key, index)).collect();
             let expected: Vec<_> = keys.iter().enumerate().map(|(index, key)| last[key] != index).collect();
@@ -207,17 +208,18 @@ mod tests {
 
     #[test]
     fn spilling_stays_within_memory_limit() {
+        let memory = CleanerMemory { bytes: MEMORY.bytes / search_size(2, 1), ..MEMORY };
         let dir = tempfile::tempdir().unwrap();
-        let mut spilled = SpilledKeys::create(&RealDisk::default(), &dir.path().join("keys"), MEMORY).unwrap();
+        let mut spilled = SpilledKeys::create(&RealDisk::default(), &dir.path().join("keys"), memory).unwrap();
         while let Some(number) = spilled.assign_ordinals(1) {
             spilled.put(&number.to_be_bytes(), number).unwrap();
         }
-        assert!(spilled.count > 2_000_000, "{}", spilled.count);
+        assert!(spilled.count > search_size(1_000_000, 2_000_000), "{}", spilled.count);
         let pending: usize = spilled.pending.iter().map(|pending| pending.capacity() * SLOT_LEN).sum();
         let blocks = spilled.blocks.capacity() * size_of::<u16>();
-        assert!(pending + blocks <= MEMORY.bytes, "{pending} + {blocks}");
+        assert!(pending + blocks <= memory.bytes, "{pending} + {blocks}");
         let (map, bits) = (spilled.map_bytes, spilled.count as usize / 8);
-        assert!(map + bits + blocks + spilled.block_len * SLOT_LEN <= MEMORY.bytes, "{map} + {bits} + {blocks}");
+        assert!(map + bits + blocks + spilled.block_len * SLOT_LEN <= memory.bytes, "{map} + {bits} + {blocks}");
         assert!(spilled.compare(|_| true).is_ok(), "every bucket should fit into its map");
     }
 

@@ -11,6 +11,7 @@ use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind};
 use crate::log::{FetchBudget, Fetched, LastShutdown, Log, LogContext};
 use crate::record::{BatchBuilder, Compression};
+use crate::search_size::search_size;
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Disk, Faults, FaultyDisk, OpenFiles, RealDisk, SyncPoint};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
@@ -232,7 +233,7 @@ fn corrupt_batch_aborts_compaction_without_changing_files() {
     append_hundred_values(&open(dir.path(), config()));
     let whole = files(dir.path());
     let logs: Vec<_> = whole.keys().filter(|name| name.ends_with(".log")).cloned().collect();
-    for name in &logs[..logs.len() - 1] {
+    for name in logs[..logs.len() - 1].iter().step_by(search_size(3, 1)) {
         let dir = tempfile::tempdir().unwrap();
         whole.iter().for_each(|(name, content)| std::fs::write(dir.path().join(name), content).unwrap());
         let log = open(dir.path(), config());
@@ -328,7 +329,10 @@ fn largest_timestamp_of_compacted_segment_is_that_of_a_retained_record() {
 /// Defends D19.
 #[test]
 fn failed_compaction_loses_nothing_and_can_be_repeated() {
-    for (breaks, changes) in [false, true].into_iter().flat_map(|breaks| (0..).map(move |changes| (breaks, changes))) {
+    let positions = || (0..).step_by(search_size(7, 1));
+    for (breaks, changes) in
+        [false, true].into_iter().flat_map(|breaks| positions().map(move |changes| (breaks, changes)))
+    {
         if breaks && changes == 0 {
             println!("now with permanent failures");
         }
@@ -409,7 +413,7 @@ fn compaction_keeps_cold_segments_out_of_page_cache() {
 fn compaction_needs_temporary_space_for_about_two_segments() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config().internal_segment_bytes(20_000));
-    for number in 0..100 {
+    for number in 0..search_size(15, 100) {
         append(&log, &[(format!("large {number}").into(), Some(vec![7; 10_000]))]);
         (0..100).for_each(|_| put(&log, "small", "x"));
     }
@@ -622,7 +626,7 @@ fn run(steps: &[CompactionStep]) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(ProptestConfig::with_cases(search_size(5, 60)))]
 
     /// Defends D19.
     #[test]

@@ -12,6 +12,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::{FetchBudget, Log, LogContext};
 use crate::record::{BatchBuilder, Compression};
+use crate::search_size::search_size;
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Faults, FaultyDisk, RealDisk, SyncPoint};
 use crate::types::{Durability, Offset, TopicPartition};
@@ -256,7 +257,7 @@ fn abandoned_log_closes_all_files() {
 #[test]
 fn concurrent_sealing_writes_no_checkpoint_after_close_or_abandon() {
     let ends: [fn(&Log); 2] = [|log| log.close().unwrap(), |log| log.abandon(Error::new(ErrorKind::Closed), 0)];
-    for end in ends.into_iter().cycle().take(20) {
+    for end in ends.into_iter().cycle().take(search_size(2, 20)) {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), fsync().durability(Durability::Os).internal_segment_bytes(300));
         (0..100).for_each(|_| _ = append(&log, &[&[7; 200]]).unwrap());
@@ -507,7 +508,7 @@ fn segment_rolls_by_record_timestamp() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(search_size(8, 64)))]
 
     /// The model returns consecutive batches from the one that contains the offset, for as long as they fit the budget.
     #[test]

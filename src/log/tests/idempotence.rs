@@ -518,6 +518,7 @@ fn kafka_dump_tool_reads_thalweg_snapshots() {
 #[test]
 #[cfg(feature = "simulation")]
 fn producer_state_matches_log_after_any_power_cut() {
+    use crate::search_size::search_size;
     use crate::simulation::{Cut, SimulatedDisk, Survival};
 
     let dir = tempfile::tempdir().unwrap();
@@ -542,7 +543,7 @@ fn producer_state_matches_log_after_any_power_cut() {
         closed_at.push(disk.operations());
     }
     let mut states = 0;
-    for at in 1..=disk.operations() {
+    for at in (1..=disk.operations()).filter(|at| at.is_multiple_of(search_size(17, 1)) || closed_at.contains(at)) {
         let special = [Survival::Nothing, Survival::Entries, Survival::Content].map(|survival| (survival, 0));
         for (survival, seed) in special.into_iter().chain((1..=4).map(|seed| (Survival::Some, seed))) {
             let (after, control) = (dir.path().join("after"), dir.path().join("control"));
@@ -570,7 +571,7 @@ fn producer_state_matches_log_after_any_power_cut() {
             std::fs::remove_dir_all(&after).unwrap();
         }
     }
-    assert!(states > 500, "{states}");
+    assert!(states > search_size(30, 500), "{states}");
 }
 
 #[cfg(feature = "simulation")]

@@ -8,6 +8,7 @@ use crate::error::{ErrorKind, Result};
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::{FetchBudget, LastShutdown, Log, LogContext, PartitionRecovery};
 use crate::record::{BatchBuilder, Compression};
+use crate::search_size::search_size;
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Disk, Faults, FaultyDisk, OpenFiles, RealDisk};
@@ -145,7 +146,7 @@ fn kill_at_any_point_loses_no_record_and_reports_no_damage() {
             assert_eq!(recovery.scanned_bytes, 0);
             check_values(&log, end + 5);
         };
-        for end in 1..=30 {
+        for end in 1..=search_size(8, 30) {
             fill(&log, 1);
             check(end);
             match end % 5 {
@@ -174,7 +175,7 @@ fn crash_at_any_operation_keeps_acknowledged_records() {
 
 fn crash_at_every_operation(left_by: LastShutdown, config: &TopicConfig) {
     let mut ends = 0;
-    for stop in 0.. {
+    for stop in (0..).step_by(search_size(7, 1)) {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open(dir.path(), config.clone());
         faults.keeps_failing.store(true, Ordering::SeqCst);
@@ -199,7 +200,7 @@ fn crash_at_every_operation(left_by: LastShutdown, config: &TopicConfig) {
             break;
         }
     }
-    assert!(ends > 50, "{ends}");
+    assert!(ends > search_size(7, 50), "{ends}");
 }
 
 #[test]

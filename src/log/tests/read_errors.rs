@@ -7,6 +7,7 @@ use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{FetchBudget, LastShutdown, Log, LogContext, OffsetSpec, PartitionRecovery};
 use crate::record::{BatchBuilder, Compression};
+use crate::search_size::search_size;
 use crate::sync::Arc;
 use crate::sys::{Faults, FaultyDisk, OpenFiles};
 use crate::types::{Durability, Offset, ReadMode, TopicPartition};
@@ -153,7 +154,10 @@ fn timestamp_lookup_read_error_names_segment_file() {
         (OffsetSpec::MaxTimestamp, false),
         (OffsetSpec::Timestamp(RECORDS / 2), true),
         (OffsetSpec::Timestamp(RECORDS / 2), false),
-    ] {
+    ]
+    .into_iter()
+    .step_by(search_size(3, 1))
+    {
         let errors = fail_each_read(has_indexes, |log| log.list_offset(spec));
         assert!(errors >= 3, "{spec:?}: {errors}");
     }
@@ -173,7 +177,7 @@ fn read_error_does_not_make_retention_delete_segments() {
 fn read_error_during_recovery_truncates_nothing() {
     for left_by in [LastShutdown::Close, LastShutdown::Crash] {
         let (mut opened, mut failed) = (0, 0);
-        for reads in 0.. {
+        for reads in (0..).step_by(search_size(3, 1)) {
             let dir = tempfile::tempdir().unwrap();
             create_filled_log(dir.path(), true);
             let mut faults = None;
@@ -197,6 +201,6 @@ fn read_error_during_recovery_truncates_nothing() {
                 break;
             }
         }
-        assert!(failed > 2, "{failed} of {opened}");
+        assert!(failed > search_size(0, 2), "{failed} of {opened}");
     }
 }

@@ -9,6 +9,7 @@ use crate::config::TopicConfig;
 use crate::error::Result;
 use crate::log::{FetchBudget, LastShutdown, Log, LogContext};
 use crate::record::{BatchBuilder, Compression, assign_offsets};
+use crate::search_size::search_size;
 use crate::sync::{Arc, Ordering};
 use crate::sys::{FaultyDisk, OpenFiles, RealDisk};
 use crate::types::{Durability, Offset, TopicPartition};
@@ -153,7 +154,7 @@ fn expected(bases: &[Offset], committed: bool) -> Vec<(Offset, Vec<u8>)> {
 #[test]
 fn interrupted_segment_replacement_recovers_to_either_old_or_new_segments() {
     for bases in NEW {
-        for (step, (files, committed)) in states(bases).into_iter().enumerate() {
+        for (step, (files, committed)) in states(bases).into_iter().enumerate().step_by(search_size(2, 1)) {
             let dir = tempfile::tempdir().unwrap();
             write_files(dir.path(), &files);
             let log = open(dir.path(), FaultyDisk::default()).unwrap();
@@ -168,10 +169,10 @@ fn interrupted_segment_replacement_recovers_to_either_old_or_new_segments() {
 #[test]
 fn crash_while_recovery_completes_segment_replacement_does_not_change_result() {
     let dir = tempfile::tempdir().unwrap();
-    let mut interrupted = 0;
+    let (mut interrupted, stride) = (0, search_size(17, 1));
     for bases in NEW {
-        for (step, (files, committed)) in states(bases).into_iter().enumerate() {
-            for changes in 0.. {
+        for (step, (files, committed)) in states(bases).into_iter().enumerate().step_by(search_size(2, 1)) {
+            for changes in (step % stride..).step_by(stride) {
                 write_files(dir.path(), &files);
                 let disk = FaultyDisk::default();
                 let faults = disk.faults();
@@ -192,7 +193,7 @@ fn crash_while_recovery_completes_segment_replacement_does_not_change_result() {
             }
         }
     }
-    assert!(interrupted > 100, "{interrupted}");
+    assert!(interrupted > search_size(5, 100), "{interrupted}");
 }
 
 #[test]
@@ -201,7 +202,7 @@ fn corrupt_swap_file_fails_open_without_changing_files() {
     let all = states(NEW[0]);
     for (files, _) in all.into_iter().filter(|(files, committed)| *committed && files.contains_key(&log_name)) {
         let len = files[&log_name].len();
-        for at in (0..len).step_by(13) {
+        for at in (0..len).step_by(search_size(7 * 13, 13)) {
             let dir = tempfile::tempdir().unwrap();
             let mut files = files.clone();
             files.get_mut(&log_name).unwrap()[at] ^= 0x10;

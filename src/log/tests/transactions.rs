@@ -11,6 +11,7 @@ use crate::config::{CleanupPolicy, IsolationLevel, TopicConfig};
 use crate::error::ErrorKind;
 use crate::log::{CleanerMemory, FetchBudget, Fetched, LastShutdown, Log, LogContext, Records};
 use crate::record::{BatchBuilder, BatchFields, Compression, ControlType};
+use crate::search_size::search_size;
 use crate::sync::Arc;
 use crate::sys::{FileExt, OpenFiles, RealDisk};
 use crate::types::{Durability, Offset, TopicPartition};
@@ -176,7 +177,7 @@ fn bases(log: &Log) -> Vec<Offset> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(search_size(8, 48)))]
 
     #[test]
     fn writable_and_read_only_logs_return_committed_records_below_last_stable_offset(

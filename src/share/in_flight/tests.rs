@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::config::{ShareConsumerConfig, ShareOrder};
+use crate::search_size::search_size;
 use crate::share::settings::rules::GroupRules;
 use crate::share::state::record::StateRange;
 use crate::types::Timestamp;
@@ -25,7 +26,7 @@ type ModelRecords = BTreeMap<Offset, (ModelState, i16)>;
 
 const FREE: ModelState = ModelState::Available { is_suspect: false, was_cut: false };
 
-/// The number of random operation sequences.
+/// The number of random operation sequences in a full search.
 const SEEDS: u64 = 50;
 
 const WAIT_MAX: Micros = 24 * 3600 * 1_000_000;
@@ -662,7 +663,7 @@ impl Simulation {
 /// Defends D22.
 #[test]
 fn random_operations_match_per_offset_model() {
-    for seed in 0..SEEDS {
+    for seed in 0..search_size(6, SEEDS) {
         let mut world = Simulation::new(seed);
         for _ in 0..300 {
             world.step();

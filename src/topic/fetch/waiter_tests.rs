@@ -11,6 +11,7 @@ use super::options::FetchOptions;
 use crate::broker::Broker;
 use crate::config::TopicConfig;
 use crate::record::BatchBuilder;
+use crate::search_size::search_size;
 use crate::topic::partition::Partition;
 use crate::types::{Compression, Durability, TopicPartition};
 use crate::wait::Waiter;
@@ -146,7 +147,7 @@ fn read_error_while_fetch_starts_waiting_does_not_extend_the_wait() {
     use crate::sys::FaultyDisk;
     use crate::types::ReadMode;
     let mut wrong = Vec::new();
-    for reads in 0..40 {
+    for reads in (0..40).step_by(search_size(3, 1)) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data");
         let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300);

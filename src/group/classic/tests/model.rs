@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use super::client::ClientKind::{self, Dynamic, Static, TwoStepJoin};
 use super::world::{GroupModel, InjectedBug, ModelAction};
+use crate::search_size::search_size;
 
 /// The environment variable that sets how many states to explore for configurations that are too large to search fully.
 const STATE_LIMIT_VARIABLE: &str = "THALWEG_GROUP_WORLDS";
@@ -96,17 +97,17 @@ fn assert_model_holds(kinds: &[ClientKind], reopens: usize, limit: usize) {
 
 #[test]
 fn three_members_keep_invariants_and_converge_in_all_interleavings() {
-    assert_model_holds(&[Dynamic; 3], 0, usize::MAX);
+    assert_model_holds(&[Dynamic; 3], 0, search_size(1500, usize::MAX));
 }
 
 #[test]
 fn members_converge_after_a_restart_at_any_point() {
-    assert_model_holds(&[Dynamic; 2], 1, usize::MAX);
+    assert_model_holds(&[Dynamic; 2], 1, search_size(1500, usize::MAX));
 }
 
 #[test]
 fn later_of_two_clients_with_the_same_instance_id_ends_up_as_the_member() {
-    assert_model_holds(&[Static; 2], 1, usize::MAX);
+    assert_model_holds(&[Static; 2], 1, search_size(1500, usize::MAX));
 }
 
 #[test]

@@ -11,9 +11,10 @@ use super::world::GroupModel;
 use crate::group::classic::ClassicConfig;
 use crate::group::classic::ClassicState::{CompletingRebalance, Stable};
 use crate::group::event::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
+use crate::search_size::search_size;
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(search_size(40, 200)))]
 
     /// [`GroupModel`] checks the invariants after every step.
     #[test]

@@ -10,6 +10,7 @@ use crate::group::event::{ConsumerHeartbeat, GroupError};
 use crate::group::modern::TopicsImage;
 use crate::group::modern::group_records::ConsumerGroupState;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, TopicIdPartition};
+use crate::search_size::search_size;
 
 /// The client-side state of a simulated member.
 #[derive(Debug, Default)]
@@ -248,7 +249,7 @@ fn compact(log: &mut Vec<ConsumerGroupRecord>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: search_size(20, 100), ..ProptestConfig::default() })]
 
     #[test]
     fn partitions_never_have_two_owners_and_members_converge(
