@@ -378,7 +378,7 @@ mod tests {
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
         broker.create_partitions("t", 2).unwrap_err();
         let error = broker.delete_topic("t").unwrap_err();
-        assert!(error.to_string().contains("that are not its partitions: t-1;"), "{error}");
+        assert!(error.to_string().contains("further log directories have its name: t-1;"), "{error}");
         assert_eq!(std::fs::read(dir.path().join("t-1/00000000000000000000.log")).unwrap(), b"mine");
         std::fs::rename(dir.path().join("t-1"), dir.path().join("elsewhere")).unwrap();
         broker.delete_topic("t").unwrap();

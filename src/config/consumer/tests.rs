@@ -413,7 +413,7 @@ fn keys_without_effect_are_logged() {
         "INFO send.buffer.bytes has no effect on a consumer",
         "INFO metadata.max.age.ms has no effect",
         "INFO allow.auto.create.topics has no effect",
-        "WARN key.deserializer names Java classes and is ignored; typed::Consumer::new",
+        "WARN key.deserializer names Java classes and is ignored; pass the key deserializer to typed::Consumer::new",
         "WARN interceptor.classes names Java classes and is ignored; ",
         "WARN max.pool.records is not a known configuration key for consumers; the nearest is max.poll.records",
     ];

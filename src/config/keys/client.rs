@@ -17,7 +17,8 @@ use crate::error::Result;
 /// use thalweg::ProducerConfig;
 ///
 /// let config = ProducerConfig::from_properties([("linger.msec", "5")])?;
-/// assert_eq!(config.unknown_keys()[0].to_string(), "linger.msec is not a key of producers; the nearest is linger.ms");
+/// let message = config.unknown_keys()[0].to_string();
+/// assert_eq!(message, "linger.msec is not a known configuration key for producers; the nearest is linger.ms");
 /// # Ok::<(), thalweg::Error>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -438,7 +438,7 @@ fn keys_without_effect_are_logged() {
         "INFO send.buffer.bytes has no effect",
         "INFO client.rack has no effect",
         "INFO ssl.protocol has no effect",
-        "WARN key.serializer names Java classes and is ignored; typed::Producer::new",
+        "WARN key.serializer names Java classes and is ignored; pass the key serializer to typed::Producer::new",
         "WARN interceptor.classes names Java classes and is ignored; ProducerConfig::interceptor",
         "WARN lingr.ms is not a known configuration key for producers; the nearest is linger.ms",
     ];
